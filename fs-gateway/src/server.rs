@@ -152,7 +152,8 @@ async fn start_services(
     let updates = gateway.config.updates.clone();
     let initial = gateway.config.limits.rewrite_bandwidth;
     let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
-    tasks.spawn(ozone_client::worker::run(gateway.fs.client().clone(), bandwidth, shutdown.clone()));
+    let listed = gateway.config.tasks.clone();
+    tasks.spawn(ozone_client::worker::run_listed(gateway.fs.client().clone(), bandwidth, listed, shutdown.clone()));
     let hdfs_closing = CancellationToken::new();
     let expired = CancellationToken::new();
     let web_context = (&gateway, &drain.closing, &expired);

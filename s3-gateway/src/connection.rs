@@ -10,17 +10,16 @@
 use std::convert::Infallible;
 use std::io::{self, Cursor};
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::header;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use ozone_common::telemetry::RateLimit;
 use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::http_server::{self, Ended, drive};
 use ozone_rpc::https::{Certificate, HTTP_2};
 use ozone_rpc::listener;
 use ozone_rpc::pacing::{Paced, Pacing};
@@ -52,7 +51,7 @@ pub(crate) async fn accept<B: Backend>(
     shutdown: CancellationToken,
 ) {
     // LIMIT: further connections replace idle ones, or else wait in the listener's backlog.
-    let connections_max = gateway.config.connections_max;
+    let connections_max = gateway.shared.config.connections_max;
     let accept_shutdown = shutdown.clone();
     let serve_connection = move |stream, handle: ConnectionHandle| {
         let certificate = certificate.clone();
@@ -111,7 +110,7 @@ async fn serve<B: Backend>(
     ozone_rpc::socket::tune(&stream)?;
     // The futures here and below are boxed, so that an idle connection holds no memory for earlier or later stages.
     let negotiation = Box::pin(negotiate(stream, certificate, &gateway));
-    let negotiation = timeout(gateway.config.head_timeout.duration(), negotiation);
+    let negotiation = timeout(gateway.shared.config.head_timeout.duration(), negotiation);
     let Some(negotiated) = shutdown.run_until_cancelled(negotiation).await else { return Ok(()) };
     let transport = negotiated??;
     match transport.is_http2 {
@@ -128,12 +127,12 @@ async fn negotiate<B: Backend>(
     gateway: &Gateway<B>,
 ) -> io::Result<Transport> {
     let mut peer = Peer { client: stream.peer_addr()?.ip(), secure: certificate.is_some(), tls_version: None };
-    if gateway.config.proxy_protocol && is_trusted(&gateway.config.trusted_proxies, peer.client) {
+    if gateway.shared.config.proxy_protocol && is_trusted(&gateway.shared.config.trusted_proxies, peer.client) {
         peer = read_proxy_header(&mut stream, peer).await?;
     }
     let (mut read, write) = stream.into_split();
     let pacing = Pacing::new();
-    let write = StallLimit::for_socket(write, gateway.config.body_timeout.duration(), pacing.clone());
+    let write = StallLimit::for_socket(write, gateway.shared.config.body_timeout.duration(), pacing.clone());
     let (stream, is_http2): (Box<dyn AsyncStream>, _) = match certificate {
         Some(certificate) => {
             let stream = certificate.acceptor().accept(join(read, write)).await?;
@@ -175,8 +174,8 @@ async fn serve_http1<B: Backend>(
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
-    let head_timeout = gateway.config.head_timeout.duration();
-    let drain_timeout = gateway.config.drain_timeout.duration();
+    let head_timeout = gateway.shared.config.head_timeout.duration();
+    let drain_timeout = gateway.shared.config.drain_timeout.duration();
     let peer = transport.peer;
     let (stream, continue_sender) = ContinueStream::new(transport.stream);
     let service = service_fn(move |request: http::Request<Incoming>| {
@@ -197,12 +196,9 @@ async fn serve_http1<B: Backend>(
             Ok::<_, Infallible>(response.map(|payload| open.until_sent(payload)))
         }
     });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(head_timeout)
-        .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    run(Box::pin(connection), shutdown.cancelled(), http1::Connection::graceful_shutdown, drain_timeout).await
+    let connection = http_server::http1(head_timeout, BUFFER_MAX).serve_connection(TokioIo::new(stream), service);
+    let stop = shutdown.cancelled();
+    log_if_cut(drive(Box::pin(connection), stop, http1::Connection::graceful_shutdown, Some(drain_timeout)).await)
 }
 
 async fn serve_http2<B: Backend>(
@@ -211,9 +207,9 @@ async fn serve_http2<B: Backend>(
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
 ) -> Result<(), BoxError> {
-    let idle_timeout = gateway.config.head_timeout.duration();
-    let body_timeout = gateway.config.body_timeout.duration();
-    let drain_timeout = gateway.config.drain_timeout.duration();
+    let idle_timeout = gateway.shared.config.head_timeout.duration();
+    let body_timeout = gateway.shared.config.body_timeout.duration();
+    let drain_timeout = gateway.shared.config.drain_timeout.duration();
     let peer = transport.peer;
     let streams = StreamTracker::new();
     let builder = http2::builder(gateway.http2_executor.clone());
@@ -235,37 +231,20 @@ async fn serve_http2<B: Backend>(
             () = streams.wait_until_idle(idle_timeout) => {}
         }
     };
+    let start_shutdown = hyper::server::conn::http2::Connection::graceful_shutdown;
     tokio::select! {
-        result = run(connection, stop, hyper::server::conn::http2::Connection::graceful_shutdown, drain_timeout) => result,
+        ended = drive(connection, stop, start_shutdown, Some(drain_timeout)) => log_if_cut(ended),
         never = streams.shrink_stalled() => match never {},
         () = streams.wait_until_stalled(body_timeout) => Err("timeout: the client stopped reading a response".into()),
     }
 }
 
-/// Drives a connection until it closes. After `stop` completes, the connection accepts no new requests, and in-flight
-/// requests have `drain_timeout` to finish.
-async fn run<C: Future<Output = hyper::Result<()>>>(
-    mut connection: Pin<Box<C>>,
-    stop: impl Future<Output = ()>,
-    start_shutdown: impl FnOnce(Pin<&mut C>),
-    drain_timeout: Duration,
-) -> Result<(), BoxError> {
-    tokio::select! {
-        result = connection.as_mut() => return Ok(result?),
-        () = stop => {}
+fn log_if_cut(ended: hyper::Result<Ended>) -> Result<(), BoxError> {
+    static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
+    if ended? == Ended::Cut
+        && let Some(suppressed) = WARNINGS.pass()
+    {
+        tracing::warn!(suppressed, "closing a connection whose requests did not finish within s3.drain_timeout");
     }
-    start_shutdown(connection.as_mut());
-    match timeout(drain_timeout, connection).await {
-        Ok(result) => Ok(result?),
-        Err(_) => {
-            static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(suppressed) = WARNINGS.pass() {
-                tracing::warn!(
-                    suppressed,
-                    "closing a connection whose requests did not finish within s3.drain_timeout"
-                );
-            }
-            Ok(())
-        }
-    }
+    Ok(())
 }

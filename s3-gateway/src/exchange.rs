@@ -100,17 +100,17 @@ pub(crate) async fn handle_request<B: Backend>(
     peer: Peer,
     connection: ConnectionHandle,
 ) -> http::Response<Payload> {
-    let started = gateway.env.clock.boot();
+    let started = gateway.shared.env.clock.boot();
     let (mut parts, incoming) = request.into_parts();
-    let forwarded = identify_client(&gateway.config.trusted_proxies, &mut parts, peer);
+    let forwarded = identify_client(&gateway.shared.config.trusted_proxies, &mut parts, peer);
     // A probe needs no permit, because a busy gateway is healthy. Its 503 must not count as a failed request.
-    if let Some(check) = Check::of(&parts, &gateway.config).filter(|_| forwarded.is_ok())
+    if let Some(check) = Check::of(&parts, &gateway.shared.config).filter(|_| forwarded.is_ok())
         && let Some(response) = Box::pin(check.respond(&gateway)).await
     {
         return into_http(response);
     }
     let mut span = Span::root("s3g", || parts.headers.get("traceparent").map(HeaderValue::as_bytes));
-    let id = span.request_id().unwrap_or_else(|| gateway.request_ids.next());
+    let id = span.request_id().unwrap_or_else(|| gateway.shared.request_ids.next());
     let peer = forwarded.as_ref().map_or(peer, |forwarded| forwarded.peer);
     let uri = parts.uri.clone();
     let is_head = parts.method == Method::HEAD;
@@ -122,11 +122,11 @@ pub(crate) async fn handle_request<B: Backend>(
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
     let outcome = outcome.map_err(|error| minio::explain(error, uri.path(), info.is_virtual_hosted));
-    audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.config.audit_reads);
+    audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.shared.config.audit_reads);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
         false => {
-            let host_id = String::from_utf8_lossy(gateway.request_ids.gateway_id.as_bytes());
+            let host_id = String::from_utf8_lossy(gateway.shared.request_ids.gateway_id.as_bytes());
             error_response(error.detail("HostId", host_id), uri.path(), &id, is_head)
         }
         true => {
@@ -145,21 +145,21 @@ pub(crate) async fn handle_request<B: Backend>(
     }
     let volume = info.volume();
     if let (Some(cors_request), Some(bucket)) = (&info.cross_origin, &info.bucket) {
-        gateway.add_cors_headers(&id, cors_request, (volume, bucket), &mut response.headers).await;
+        gateway.buckets.add_cors_headers(&id, cors_request, (volume, bucket), &mut response.headers).await;
     }
     if let Some(bucket) = &info.bucket {
         // The header would tell a client without a valid signature that a tenant has this bucket.
         if volume == S3_VOLUME || info.claimed_volume.is_none() {
-            gateway.add_vary_header((volume, bucket), &mut response.headers);
+            gateway.buckets.add_vary_header((volume, bucket), &mut response.headers);
         }
-        gateway.add_region_header(info.op, error_code, &mut response.headers);
+        gateway.buckets.add_region_header(info.op, error_code, &mut response.headers);
     }
-    let elapsed = gateway.env.clock.boot().saturating_sub(started);
+    let elapsed = gateway.shared.env.clock.boot().saturating_sub(started);
     gateway.metrics.record(info.op, response.status, elapsed.as_secs_f64());
     span.set_operation(info.op.map_or("S3", Op::name));
     span.finish(error_code);
     if let Some(name) = &info.bucket
-        && let Some(bucket) = gateway.buckets.peek(volume, name.as_str())
+        && let Some(bucket) = gateway.shared.bucket_cache.peek(volume, name.as_str())
         && let Some(destination) = &bucket.settings.logging
         // The log's bucket is a replica too, and gets the primary's log.
         && !(bucket.site.is_some_and(|role| role.is_replica) && bucket.site_writer == PAIR_USER)
@@ -173,7 +173,7 @@ pub(crate) async fn handle_request<B: Backend>(
             bucket: &bucket.name,
             owner: &bucket.owner,
             author: bucket.log_author.as_ref(),
-            time_ms: gateway.env.clock.now_ms(),
+            time_ms: gateway.shared.env.clock.now_ms(),
             client: peer.client,
             user: info.identity.as_ref().map_or("", |identity| identity.user()),
             auth_method: info.identity.as_ref().map_or(AuthMethod::Anonymous, VerifiedIdentity::auth_method),
@@ -187,11 +187,11 @@ pub(crate) async fn handle_request<B: Backend>(
             duration_ms: elapsed.as_millis() as u64,
             headers: &logged_headers,
         };
-        gateway.access_log.record(&entry, destination);
+        gateway.logs.access_log.record(&entry, destination);
     }
     let id = HeaderValue::from_str(&id).expect("hex digits are a valid header value");
     response.headers.insert(&REQUEST_ID, id);
-    response.headers.insert(&ID_2, gateway.request_ids.gateway_id.clone());
+    response.headers.insert(&ID_2, gateway.shared.request_ids.gateway_id.clone());
     into_http(response)
 }
 
@@ -213,7 +213,7 @@ async fn serve<B: Backend>(
     id: &Arc<str>,
     info: &mut RequestInfo,
 ) -> S3Result<Response> {
-    let now_ms = gateway.env.clock.now_ms();
+    let now_ms = gateway.shared.env.clock.now_ms();
     let network_body = NetworkBody::new(incoming, &parts.headers);
     // LIMIT: the number of concurrent requests. Further requests would only queue until their clients time out.
     let Ok(_permit) = gateway.request_permits.try_acquire() else {
@@ -224,11 +224,12 @@ async fn serve<B: Backend>(
     let Parts { method, uri, mut headers, .. } = parts;
     let mut query = Query::parse(uri.query().unwrap_or_default())?;
     let host = headers.get(header::HOST).map_or(&[][..], HeaderValue::as_bytes);
-    if let Some(site) = route::bucket_of_host(host, &gateway.config.website_domains) {
+    if let Some(site) = route::bucket_of_host(host, &gateway.shared.config.website_domains) {
         info.bucket = BucketName::new(site.as_str()).ok();
         info.is_virtual_hosted = true;
         if method == Method::OPTIONS {
             return gateway
+                .buckets
                 .preflight(id, &headers, info.cross_origin.as_ref(), (S3_VOLUME, info.bucket.as_ref()))
                 .await;
         }
@@ -236,7 +237,7 @@ async fn serve<B: Backend>(
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         return Ok(op::serve_website(gateway, id, &method, peer, (&site, &host), path, &headers).await);
     }
-    let host_bucket = route::bucket_of_host(host, &gateway.config.domains);
+    let host_bucket = route::bucket_of_host(host, &gateway.shared.config.domains);
     let host_bucket = host_bucket.as_deref();
     info.is_virtual_hosted = host_bucket.is_some();
     let other_hosts = hosts.get(1..).unwrap_or_default();
@@ -253,8 +254,9 @@ async fn serve<B: Backend>(
     let target = Target::parse(uri.path(), host_bucket);
     info.bucket = target.as_ref().ok().and_then(Target::bucket).cloned();
     if method == Method::OPTIONS {
-        info.claimed_volume = gateway.authenticator.claimed_volume(claimed_key(head)).await;
+        info.claimed_volume = gateway.access.authenticator.claimed_volume(claimed_key(head)).await;
         return gateway
+            .buckets
             .preflight(id, &headers, info.cross_origin.as_ref(), (info.volume(), info.bucket.as_ref()))
             .await;
     }
@@ -264,13 +266,13 @@ async fn serve<B: Backend>(
     minio::refuse_extensions(&head, target.as_ref().ok())?;
     if sts::is_sts_request(&head) {
         info.is_sts = true;
-        return sts::serve(gateway, head, network_body, id, peer.client, &mut info.identity).await;
+        return sts::serve(&gateway.sts, head, network_body, id, peer.client, &mut info.identity).await;
     }
-    let authenticated = match gateway.authenticator.authenticate(head, now_ms).await {
+    let authenticated = match gateway.access.authenticator.authenticate(head, now_ms).await {
         Ok(authenticated) => authenticated,
         Err(error) if error.code == S3Code::InvalidAccessKeyId => return Err(error),
         Err(error) => {
-            info.claimed_volume = gateway.authenticator.claimed_volume(claimed_key(head)).await;
+            info.claimed_volume = gateway.access.authenticator.claimed_volume(claimed_key(head)).await;
             return Err(error);
         }
     };
@@ -287,7 +289,12 @@ async fn serve<B: Backend>(
     route::check_headers(&headers)?;
     strip_aws_chunked(&mut headers);
     let claims = BodyClaims::from_headers(&headers, authenticated.hash, authenticated.verifier, op.checks_body())?;
-    let body = Body::from_network(network_body, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());
+    let body = Body::from_network(
+        network_body,
+        claims,
+        gateway.shared.config.body_timeout.duration(),
+        gateway.shared.md5.clone(),
+    );
     let request = Request {
         identity: authenticated.identity,
         id: id.clone(),

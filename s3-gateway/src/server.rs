@@ -60,7 +60,7 @@ impl Handle {
     pub async fn join(self) -> Result<(), Error> {
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
         self.gateway.http2_executor.join().await;
-        self.gateway.client.shutdown().await;
+        self.gateway.shared.client.shutdown().await;
         Ok(())
     }
 }
@@ -133,13 +133,15 @@ async fn start_services(
 
     let tasks = TaskTracker::new();
     let drain = gateway.shutdown.clone();
-    let limited = gateway.clone();
-    let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
+    let limited = gateway.access.clone();
+    let reload =
+        gateway.shared.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
-    let updates = gateway.config.updates.clone();
-    let initial = gateway.config.limits.rewrite_bandwidth;
+    let updates = gateway.shared.config.updates.clone();
+    let initial = gateway.shared.config.limits.rewrite_bandwidth;
     let bandwidth = move || updates.latest().map_or(initial, |config| config.limits.rewrite_bandwidth);
-    tasks.spawn(ozone_client::worker::run(gateway.client.clone(), bandwidth, shutdown.clone()));
+    let listed = gateway.shared.config.tasks.clone();
+    tasks.spawn(ozone_client::worker::run_listed(gateway.shared.client.clone(), bandwidth, listed, shutdown.clone()));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(crate::site::run(gateway.clone())));
     if let Some(plain) = plain {
         drain.servers.spawn(connection::accept(plain, None, gateway.clone(), drain.closing.clone()));
@@ -149,9 +151,14 @@ async fn start_services(
         tasks.spawn(certificate.clone().reload_periodically(broken, shutdown.clone()));
         drain.servers.spawn(connection::accept(tls, Some(certificate), gateway.clone(), drain.closing.clone()));
     }
-    tasks.spawn(gateway.clone().deliver_logs(drain.finished.clone()));
-    tasks.spawn(health::serve_draining(http, gateway.client.clone(), drain.requested.clone(), drain.finished.clone()));
-    tasks.spawn(drain.run(shutdown.clone(), gateway.config.drain_delay.duration()));
+    tasks.spawn(gateway.logs.clone().deliver_logs(drain.finished.clone()));
+    tasks.spawn(health::serve_draining(
+        http,
+        gateway.shared.client.clone(),
+        drain.requested.clone(),
+        drain.finished.clone(),
+    ));
+    tasks.spawn(drain.run(shutdown.clone(), gateway.shared.config.drain_delay.duration()));
     tracing::info!(?address, ?tls_address, %http_address, "S3 gateway started");
     Ok(Handle { address, tls_address, http_address, tasks, shutdown, gateway })
 }

@@ -261,7 +261,7 @@ async fn returns_slow_down_with_retry_after_when_overloaded() {
     assert_eq!(server.connect().await.round_trip(&call("PUT", "/bucket/k").body("x").bytes()).await.status, 200);
     let reserve_all = async {
         loop {
-            if let Ok(all) = gateway.memory.reserve(u64::MAX).await {
+            if let Ok(all) = gateway.shared.memory.reserve(u64::MAX).await {
                 break all;
             }
         }

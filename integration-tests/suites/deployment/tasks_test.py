@@ -21,6 +21,7 @@ def test_the_list_and_the_metrics_show_a_failure_and_its_end(servers):
 
     wait_for("each role has done some work", working_roles, expected={"om", "scm", "datanode", "s3", "fs"})
     assert {it["role"] for it in tasks(f"--role om --host {tasks()[0]['host']}")} == {"om"}
+    assert {"conversion of objects", "delivery of access logs"} <= {it["name"] for it in tasks("--role s3")}
     assert_failed(server.attempt("admin task list --host nowhere"), "host list")
 
     def topology():

@@ -149,13 +149,13 @@ impl Task {
     /// Runs one step. Returns `None` if it has failed.
     pub async fn step<T>(&self, work: impl Future<Output = Result<T>>) -> Option<T> {
         self.begin();
-        self.end(work.await)
+        self.record(work.await)
     }
 
     /// Like [`Self::step`], for a thread.
     pub fn step_blocking<T>(&self, work: impl FnOnce() -> Result<T>) -> Option<T> {
         self.begin();
-        self.end(work())
+        self.record(work())
     }
 
     /// Records that the task skips its steps, because another member leads. That ends a failure.
@@ -178,7 +178,8 @@ impl Task {
         }
     }
 
-    fn end<T>(&self, outcome: Result<T>) -> Option<T> {
+    /// Records the outcome of a step that the caller has run itself. Returns `None` if it has failed.
+    pub fn record<T>(&self, outcome: Result<T>) -> Option<T> {
         match &outcome {
             Ok(_) => {
                 self.end_failure(TaskState::Idle);

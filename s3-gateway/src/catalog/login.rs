@@ -9,7 +9,7 @@ use super::Caller;
 use crate::auth::{Credentials, RequestHead, SessionClaims, StsCaller, bearer_token, parse_bearer_token};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::StsService;
 use crate::route::{Query, percent_encode};
 use crate::sts::{audit_session, federate};
 
@@ -37,40 +37,36 @@ fn claims(now_ms: u64, lifetime_ms: u64) -> SessionClaims {
 }
 
 /// Authenticates a bearer token, of O3 or of an identity provider. Returns `None` if the request is signed instead.
-pub(super) async fn by_token<B>(
-    gateway: &Gateway<B>,
-    head: RequestHead<'_>,
-    peer: Peer,
-) -> S3Result<Option<StsCaller>> {
+pub(super) async fn by_token<B>(sts: &StsService<B>, head: RequestHead<'_>, peer: Peer) -> S3Result<Option<StsCaller>> {
     if authorization(head, "AWS4-HMAC-SHA256").is_some() {
         return Ok(None);
     }
     let token = authorization(head, "Bearer").ok_or_else(|| refused("the request has no token and no signature"))?;
     require_tls(peer)?;
-    let now_ms = gateway.env.clock.now_ms();
+    let now_ms = sts.shared.env.clock.now_ms();
     let credentials = match parse_bearer_token(token) {
         Some(own) => own,
-        None => federate(gateway, token, claims(now_ms, 2 * LIFETIME_MS)).await?.credentials,
+        None => federate(sts, token, claims(now_ms, 2 * LIFETIME_MS)).await?.credentials,
     };
-    gateway.authenticator.authenticate_secret(credentials, head.client, now_ms + LIFETIME_MS).await.map(Some)
+    sts.access.authenticator.authenticate_secret(credentials, head.client, now_ms + LIFETIME_MS).await.map(Some)
 }
 
-pub(super) async fn by_signature<B>(gateway: &Gateway<B>, head: RequestHead<'_>, body: &[u8]) -> S3Result<StsCaller> {
+pub(super) async fn by_signature<B>(sts: &StsService<B>, head: RequestHead<'_>, body: &[u8]) -> S3Result<StsCaller> {
     let fields = authorization(head, "AWS4-HMAC-SHA256").unwrap_or_default();
     let service = SERVICES.into_iter().find(|name| fields.contains(&format!("/{name}/aws4_request")));
     // Outside of S3's own API, a signer encodes the path a second time.
     let mut path = Vec::new();
     percent_encode(head.path.as_bytes(), true, &mut path);
     let head = RequestHead { path: &String::from_utf8_lossy(&path), ..head };
-    gateway
+    sts.access
         .authenticator
-        .authenticate_service(service.unwrap_or(SERVICES[0]), head, body, gateway.env.clock.now_ms())
+        .authenticate_service(service.unwrap_or(SERVICES[0]), head, body, sts.shared.env.clock.now_ms())
         .await
 }
 
 /// Exchanges an access key and its secret for a bearer token (RFC 6749 §4.4).
 pub(super) async fn issue_token<B>(
-    gateway: &Gateway<B>,
+    sts: &StsService<B>,
     head: RequestHead<'_>,
     peer: Peer,
     request_id: &str,
@@ -85,10 +81,10 @@ pub(super) async fn issue_token<B>(
     // The grant type is ignored, because Java sends the secret with a token exchange when its token has expired.
     let (key, secret) = pair.ok_or_else(|| refused("the credential must be ACCESS_KEY:SECRET"))?;
     let sent = Credentials { access_key: key.to_owned(), secret_key: secret.to_owned(), token: String::new() };
-    let authenticator = &gateway.authenticator;
-    let now_ms = gateway.env.clock.now_ms();
+    let authenticator = &sts.access.authenticator;
+    let now_ms = sts.shared.env.clock.now_ms();
     let user = authenticator.authenticate_secret(sent, head.client, now_ms).await?;
-    let session = authenticator.create_session(&user, claims(now_ms, 2 * LIFETIME_MS), &*gateway.env.rng).await?;
+    let session = authenticator.create_session(&user, claims(now_ms, 2 * LIFETIME_MS), &*sts.shared.env.rng).await?;
     audit_session(user.identity.user(), "IcebergLogin", &session, request_id, peer.client);
     let response = json!({
         "access_token": bearer_token(&session),
@@ -101,7 +97,7 @@ pub(super) async fn issue_token<B>(
 
 impl Caller {
     /// Returns an engine's settings for the keys below `paths`, with those of the caller's rights that it needs there.
-    pub async fn vend<B>(&self, gateway: &Gateway<B>, bucket: &str, paths: &[&str]) -> S3Result<Option<Properties>> {
+    pub async fn vend<B>(&self, sts: &StsService<B>, bucket: &str, paths: &[&str]) -> S3Result<Option<Properties>> {
         // A client that signs can use plain HTTP, on which no secret is returned.
         if !self.wants_credentials || require_tls(self.peer).is_err() {
             return Ok(None);
@@ -115,8 +111,9 @@ impl Caller {
             { "Effect": "Allow", "Action": actions, "Resource": below(&format!("{arn}/")) },
             { "Effect": "Allow", "Action": "s3:ListBucket", "Resource": arn, "Condition": listed },
         ] });
-        let claims = SessionClaims { policy: policy.to_string(), ..claims(gateway.env.clock.now_ms(), LIFETIME_MS) };
-        let Some((session, expires_ms)) = gateway.authenticator.narrow(&self.user, claims, &*gateway.env.rng).await?
+        let claims = SessionClaims { policy: policy.to_string(), ..claims(sts.shared.env.clock.now_ms(), LIFETIME_MS) };
+        let Some((session, expires_ms)) =
+            sts.access.authenticator.narrow(&self.user, claims, &*sts.shared.env.rng).await?
         else {
             return Ok(None);
         };
@@ -134,8 +131,8 @@ impl Caller {
             ("s3.session-token-expires-at-ms", expires_ms.to_string()),
             ("s3.endpoint", format!("{}://{}", if self.peer.secure { "https" } else { "http" }, self.host)),
             ("s3.path-style-access", "true".to_owned()),
-            ("s3.region", gateway.config.region.clone()),
-            ("client.region", gateway.config.region.clone()),
+            ("s3.region", sts.shared.config.region.clone()),
+            ("client.region", sts.shared.config.region.clone()),
         ];
         Ok(Some(settings.map(|(name, value)| (name.to_owned(), value)).into()))
     }

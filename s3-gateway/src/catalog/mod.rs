@@ -91,19 +91,23 @@ impl<B: Backend> Exchange<'_, B> {
     async fn run(&mut self, path: &str, body: NetworkBody) -> Result<Vec<u8>> {
         let Self { gateway, head: head @ RequestHead { method, query, headers, .. }, peer, id, .. } = *self;
         let claims = BodyClaims::unsigned(headers, false)?;
-        let mut body = Body::from_network(body, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());
+        let mut body =
+            Body::from_network(body, claims, gateway.shared.config.body_timeout.duration(), gateway.shared.md5.clone());
         if path == TOKENS && method == Method::POST {
             let form = body.collect(LOGIN_MAX).await?;
-            return login::issue_token(gateway, head, peer, id, &form).await.map(Vec::from).map_err(unauthenticated);
+            return login::issue_token(&gateway.sts, head, peer, id, &form)
+                .await
+                .map(Vec::from)
+                .map_err(unauthenticated);
         }
-        let user = login::by_token(gateway, head, peer).await.map_err(unauthenticated)?;
+        let user = login::by_token(&gateway.sts, head, peer).await.map_err(unauthenticated)?;
         let max = if method == Method::POST { user.as_ref().map_or(SIGNED_MAX, |_| DOCUMENT_MAX) } else { 0 };
         let length = body.length().unwrap_or(u64::MAX).min(max as u64) as usize;
         let _reservation = gateway.catalog_memory.reserve(length, user.is_some())?;
         let body = body.collect(max).await?;
         let user = match user {
             Some(user) => user,
-            None => login::by_signature(gateway, head, &body).await.map_err(unauthenticated)?,
+            None => login::by_signature(&gateway.sts, head, &body).await.map_err(unauthenticated)?,
         };
         self.user = user.identity.user().clone();
         self.op = "IcebergRequest";
@@ -144,7 +148,7 @@ impl<B: Backend> Exchange<'_, B> {
             _ => ErrorCode::InvalidArgument,
         });
         let is_denied = matches!(code, Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied));
-        if is_denied || !self.head.method.is_safe() || self.gateway.config.audit_reads {
+        if is_denied || !self.head.method.is_safe() || self.gateway.shared.config.audit_reads {
             let cause = code.zip(error).map(|(code, error)| ozone_common::Error::new(code, error.message.clone()));
             let outcome = cause.as_ref().map_or(Outcome::Success, Outcome::Failure);
             audit_from(

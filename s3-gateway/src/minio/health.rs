@@ -127,8 +127,8 @@ impl Check {
     /// Returns the response, or `None` if the request is for an object.
     pub async fn respond<B: Backend>(self, gateway: &Gateway<B>) -> Option<Response> {
         let Health { lookup, service } = &gateway.health;
-        let clock = &gateway.env.clock;
-        let refreshing = lookup.refresh(clock.clone(), |latest| look_up(gateway.client.clone(), latest));
+        let clock = &gateway.shared.env.clock;
+        let refreshing = lookup.refresh(clock.clone(), |latest| look_up(gateway.shared.client.clone(), latest));
         if self != Self::Live {
             refreshing.await;
         } else if tokio::time::timeout(LIVE_WAIT, refreshing).await.is_err() {
@@ -140,7 +140,7 @@ impl Check {
         }
         let is_ready = is_answered && !gateway.shutdown.requested.is_cancelled();
         if is_ready && matches!(self, Self::Read | Self::Write) {
-            let client = gateway.client.clone();
+            let client = gateway.shared.client.clone();
             service.refresh(clock.clone(), |_| async move { client.service(&context()).await }).await;
         }
         let status = |is_ok| if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -16,7 +16,7 @@ use crate::access::{
     RequestedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_setting, acl_to_om, write_acl,
 };
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::PermissionService;
 use crate::response::Response;
 use crate::xml::document;
 
@@ -60,16 +60,16 @@ fn check_public_access_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
     Ok(())
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> PermissionService<B> {
     /// Rejects grants to users that do not exist. Otherwise a typo would grant access to any user created under that
     /// name later.
     pub(super) async fn check_grantees(&self, request: &Request, requested: &RequestedAcl) -> S3Result<()> {
         let account = request.identity.account();
         for user in requested.users() {
             // A tenant's user may have no key under the name without the tenant.
-            let exists = self.authenticator.has_user(user).await?
+            let exists = self.access.authenticator.has_user(user).await?
                 || account.has_two_names()
-                    && self.authenticator.has_user(&format!("{}${user}", account.volume)).await?;
+                    && self.access.authenticator.has_user(&format!("{}${user}", account.volume)).await?;
             if !exists {
                 return Err(S3Error::invalid_argument(
                     "CanonicalUser/ID",
@@ -116,11 +116,13 @@ impl<B: Backend> Gateway<B> {
             let acl = requested.to_acl(owner, &bucket.owner);
             check_public_access_block(bucket, &acl)?;
             self.check_grantees(request, &requested).await?;
-            self.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned).await?;
+            self.access.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned).await?;
             meta.acl = Some(acl_to_om(&acl));
         }
         if !meta.tags.is_empty() {
-            self.authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned).await?;
+            self.access
+                .authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned)
+                .await?;
         }
         // Owning an object does not imply permission to lock it, because a locked object stays in the bucket at the
         // bucket owner's expense.
@@ -129,7 +131,7 @@ impl<B: Backend> Gateway<B> {
             [(lock.mode != 0, Action::PutObjectRetention), (lock.held.is_some(), Action::PutObjectLegalHold)]
         {
             if is_requested {
-                self.authorize_on_new_object(request, bucket, action, key, false).await?;
+                self.access.authorize_on_new_object(request, bucket, action, key, false).await?;
             }
         }
         meta.is_bucket_owners = is_bucket_owned && user != bucket.owner;
@@ -140,7 +142,7 @@ impl<B: Backend> Gateway<B> {
     async fn read_acl_document(&self, request: &mut Request) -> S3Result<Option<(Bytes, Reservation)>> {
         match acl_from_headers(&request.headers)? {
             Some(_) => Ok(None),
-            None => self.read_document(request, ACL_MAX).await.map(Some),
+            None => self.shared.read_document(request, ACL_MAX).await.map(Some),
         }
     }
 
@@ -175,7 +177,7 @@ impl<B: Backend> Gateway<B> {
     /// Replaces a bucket's ACL.
     pub(super) async fn put_bucket_acl(&self, mut request: Request) -> S3Result<Response> {
         let document = self.read_acl_document(&mut request).await?;
-        let bucket = self.fresh_bucket(&request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
         if !bucket.rules().ownership.acls_enabled() {
             // No call follows, and no native ACL lets a user change a bucket's settings.
             if request.admission != Admission::ByS3Rules {
@@ -193,7 +195,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns a bucket's ACL.
     pub(super) async fn get_bucket_acl(&self, request: Request) -> S3Result<Response> {
-        let bucket = self.fresh_bucket(&request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
         let rules = bucket.rules();
         let acl = rules.acl.filter(|_| rules.ownership.acls_enabled());
         Ok(Response::xml(document("AccessControlPolicy", |out| write_acl(out, rules.owner, acl))))
@@ -203,34 +205,34 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn put_object_acl(&self, mut request: Request) -> S3Result<Response> {
         let document = self.read_acl_document(&mut request).await?;
         // Authorize only now, because the object may have changed owner while the body was being received.
-        self.authorize_after_body(&mut request).await?;
-        let bucket = self.fresh_bucket(&request).await?;
-        let object = self.target_object(&request)?;
+        self.access.authorize_after_body(&mut request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
+        let object = self.shared.target_object(&request)?;
         let version = version_of(&request.query)?.to_owned();
         let address = Some(object.address());
         let key = object.key.clone();
         let set = om::SetS3Acl { bucket: address, key, version: version.clone(), ..Default::default() };
         let om::KeyInfo { owner, generation, .. } =
-            match self.stat_as(&request, request.admission, &object, &version).await {
+            match self.access.stat_as(&request, request.admission, &object, &version).await {
                 // Native ACLs can allow the change without allowing a read.
                 Err(error) if error.code == ErrorCode::PermissionDenied => {
-                    self.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set.clone())).await?;
-                    self.stat_as(&request, Admission::ByS3Rules, &object, &version).await?
+                    self.access.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set.clone())).await?;
+                    self.access.stat_as(&request, Admission::ByS3Rules, &object, &version).await?
                 }
                 found => found?,
             };
         // ORDER: authorize again after the lookup. Otherwise the ACL could be set on a different object than the one
         // that was authorized.
-        self.authorize_after_body(&mut request).await?;
+        self.access.authorize_after_body(&mut request).await?;
         if !bucket.rules().ownership.acls_enabled() {
-            self.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set)).await?;
+            self.access.settle(&request, request.admission, om::authorize::Op::SetS3Acl(set)).await?;
             self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }
         let acl = self.requested_acl(&request, document.as_ref(), &owner).await?.to_acl(&owner, &bucket.owner);
         check_public_access_block(&bucket, &acl)?;
         let set = om::SetS3Acl { acl: Some(acl_to_om(&acl)), if_generation: generation, ..set };
-        let changed = self.client.set_s3_acl(&self.ctx(&request), set).await?;
+        let changed = self.shared.client.set_s3_acl(&self.shared.ctx(&request), set).await?;
         let mut response = Response::ok();
         put_version(&mut response.headers, &changed.version);
         Ok(response)
@@ -238,8 +240,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns an object's ACL.
     pub(super) async fn get_object_acl(&self, request: Request) -> S3Result<Response> {
-        let info = self.stat(&request).await?;
-        let bucket = self.bucket(&request, request.bucket()?.as_str()).await?;
+        let info = self.metadata.stat(&request).await?;
+        let bucket = self.shared.bucket(&request, request.bucket()?.as_str()).await?;
         let acl = info.meta.as_ref().and_then(|meta| meta.acl.as_ref()).map(acl_from_om);
         let (owner, acl) = match bucket.rules().ownership.acls_enabled() {
             true => (&info.owner, acl.as_ref()),

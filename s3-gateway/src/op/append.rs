@@ -18,7 +18,7 @@ use super::put::finish_upload;
 use super::{ObjectRef, Request};
 use crate::body::Algorithm;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta;
 use crate::response::Response;
 
@@ -55,7 +55,7 @@ pub(super) fn map_write_conflict(error: S3Error) -> S3Error {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Looks up the object to append to. Returns `None` if it does not exist and `offset` is 0, in which case the
     /// request creates it.
     ///
@@ -79,7 +79,7 @@ impl<B: Backend> Gateway<B> {
             data_length: 1,
             ..Default::default()
         };
-        let found = match self.client.lookup_key(&object.ctx, lookup).await {
+        let found = match self.shared.client.lookup_key(&object.ctx, lookup).await {
             Ok(found) => found,
             Err(error) if error.code == ErrorCode::KeyNotFound && offset == 0 => return Ok(None),
             Err(error) if error.code == ErrorCode::KeyNotFound => return Err(offset_mismatch(offset, 0)),
@@ -90,7 +90,7 @@ impl<B: Backend> Gateway<B> {
             return Err(offset_mismatch(offset, info.length));
         }
         if encryption_of(info).is_some()
-            || effective_encryption(&request.headers, &*self.bucket(request, &object.bucket).await?)?.is_some()
+            || effective_encryption(&request.headers, &*self.shared.bucket(request, &object.bucket).await?)?.is_some()
         {
             return Err(S3Error::not_implemented("appending to an encrypted object"));
         }
@@ -106,14 +106,14 @@ impl<B: Backend> Gateway<B> {
     ) -> S3Result<Response> {
         let conditions = object::put_conditions(&request.headers)?.unwrap_or_default();
         let info = found.info.unwrap_or_default();
-        let bucket = self.bucket(&request, &object.bucket).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
         let is_owner = bucket.owner_name(&info.owner) == bucket.owner_name(request.identity.user());
         if found.is_inline && bucket.rules().ownership.acls_enabled() && !is_owner {
             // An OM of 0.1 makes the writer the owner of the rewritten value. Require read access, so that an append
             // cannot be used to gain it.
-            self.authorize_on_found_object(&request, &object, Action::GetObject, &info, "").await?;
+            self.access.authorize_on_found_object(&request, &object, Action::GetObject, &info, "").await?;
         }
-        self.authorize_append(&mut request, &bucket, &info).await?;
+        self.access.authorize_append(&mut request, &bucket, &info).await?;
         if ![0, info.generation].contains(&conditions.if_generation) {
             return Err(S3Code::PreconditionFailed.into());
         }
@@ -124,7 +124,7 @@ impl<B: Backend> Gateway<B> {
         let algorithm = algorithm.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::DEFAULT);
         // Authorize only the metadata that the request sets. The existing metadata is kept and needs no permission.
         let mut requested_meta = object_meta::from_headers(&request.headers)?;
-        self.apply_ownership(&request, &bucket, &object.key, &mut requested_meta).await?;
+        self.permissions.apply_ownership(&request, &bucket, &object.key, &mut requested_meta).await?;
         meta.is_bucket_owners = requested_meta.is_bucket_owners;
         // An inline value is rewritten together with the new bytes. Existing blocks stay in place.
         let (write_bucket, origin) = match found.is_inline {

@@ -12,7 +12,7 @@ use super::version::put_version;
 use super::{Request, write_checksum};
 use crate::encryption::{Keyring, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::MetadataService;
 use crate::object_meta::storage_class_of;
 use crate::response::Response;
 use crate::time::http_date;
@@ -85,7 +85,7 @@ fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
     });
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> MetadataService<B> {
     /// Returns an object's attributes without its data.
     pub(super) async fn get_object_attributes(&self, request: Request) -> S3Result<Response> {
         let requested = RequestedAttributes::from_headers(&request.headers)?;

@@ -29,7 +29,7 @@ use super::version::version_of;
 use super::{Bucket, ObjectRef, Request};
 use crate::access::{self, S3RequestContext, is_authorized_after_body, reads_object};
 use crate::error::{S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::AccessService;
 use crate::object_meta::{LEGAL_HOLD, LOCK_MODE, LOCK_UNTIL, TAGGING_COUNT, parse_lock};
 use crate::route::{Op, Target};
 
@@ -127,7 +127,7 @@ fn is_missing(error: &Error) -> bool {
     matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::VersionNotFound)
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> AccessService<B> {
     /// Evaluates `action` on `subject`. `bucket` is `None` if the action does not concern an existing bucket.
     fn evaluate(&self, request: &Request, bucket: Option<&Bucket>, action: Action, subject: Subject<'_>) -> Verdict {
         if request.extras.is_site_worker {
@@ -144,8 +144,8 @@ impl<B: Backend> Gateway<B> {
             is_present: present_tags.is_some(),
         };
         let existing_tags = present_tags.or(meta.map(|meta| &meta.tags));
-        let now_ms = self.env.clock.now_ms();
-        let region = &*self.config.region;
+        let now_ms = self.shared.env.clock.now_ms();
+        let region = &*self.shared.config.region;
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         let mut evaluator = evaluator(request, bucket, action);
         // A paired cluster defines the users and policies of its replica, and has already applied them to the original.
@@ -172,7 +172,8 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn authorize_step(&self, request: &Request, address: &om::BucketAddress) -> Admission {
         let is_own = address.volume == **request.volume();
         // The OM reports a missing bucket, to those who may know.
-        let Some(Ok(bucket)) = OptionFuture::from(is_own.then(|| self.bucket(request, &address.bucket))).await else {
+        let Some(Ok(bucket)) = OptionFuture::from(is_own.then(|| self.shared.bucket(request, &address.bucket))).await
+        else {
             return Admission::ByNativeAcls;
         };
         if self.may_be_source(request, &bucket) { Admission::ByS3Rules } else { Admission::ByNativeAcls }
@@ -288,7 +289,7 @@ impl<B: Backend> Gateway<B> {
         bucket: &Bucket,
         version: &str,
     ) -> S3Result<()> {
-        let object = self.target_object(request)?;
+        let object = self.shared.target_object(request)?;
         let subject = Subject { version: Some(version), ..Subject::key(&object.key) };
         if self.evaluate(request, Some(bucket), Action::DeleteObjectVersion, subject) == Verdict::Allowed {
             return Ok(());
@@ -310,7 +311,7 @@ impl<B: Backend> Gateway<B> {
         let is_update = matches!(request.op, Op::PutObjectTagging | Op::PutObjectRetention | Op::PutObjectLegalHold);
         let mut is_allowed = request.extras.replica.is_some();
         if is_upload || is_update {
-            let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+            let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
             let key = request.key()?.as_bytes();
             is_allowed =
                 self.authorize_key(request, &bucket, Action::ReplicateObject, (key, ""))? == Admission::ByS3Rules;
@@ -345,7 +346,7 @@ impl<B: Backend> Gateway<B> {
             return Ok(());
         }
         // Boxed, because this rare case would otherwise enlarge the future of every request.
-        match Box::pin(self.client.authorize(&self.ctx_with(request, admission), op)).await {
+        match Box::pin(self.shared.client.authorize(&self.shared.ctx_with(request, admission), op)).await {
             Err(error) if error.code == ErrorCode::NotSupported => Err(access_denied(request, super::action(request))),
             outcome => Ok(outcome?),
         }
@@ -370,7 +371,7 @@ impl<B: Backend> Gateway<B> {
         };
         // As for a native client, the ACLs that allow the write also allow its metadata, except for some locks.
         let lock = if action == Action::PutObjectRetention { parse_lock(&request.headers)? } else { None };
-        let object = self.target_object(request)?;
+        let object = self.shared.target_object(request)?;
         let meta = Some(om::ObjectMeta { lock, ..Default::default() });
         let commit = om::CommitKey { bucket: Some(object.address()), key: object.key, meta, ..Default::default() };
         self.settle(request, admission, om::authorize::Op::CommitKey(commit)).await
@@ -388,7 +389,7 @@ impl<B: Backend> Gateway<B> {
         info: &om::KeyInfo,
         version: &str,
     ) -> S3Result<()> {
-        let bucket = self.bucket(request, &object.bucket).await?;
+        let bucket = self.shared.bucket(request, &object.bucket).await?;
         let admission = self.authorize_row(request, &bucket, action, object, (info, version))?;
         if admission == object.admission {
             // If the native ACLs decide, they have already allowed the lookup.
@@ -421,7 +422,7 @@ impl<B: Backend> Gateway<B> {
         if info.meta.as_ref().is_none_or(|meta| meta.tags.is_empty() && meta.lock.is_none()) {
             return Ok(());
         }
-        let bucket = self.bucket(request, &object.bucket).await?;
+        let bucket = self.shared.bucket(request, &object.bucket).await?;
         let version = version_of(&request.query)?;
         for (name, op) in [
             (TAGGING_COUNT, Op::GetObjectTagging),
@@ -488,7 +489,7 @@ impl<B: Backend> Gateway<B> {
             // The body determines the volume to which the bucket name refers.
             return Ok(());
         }
-        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
         if reads_object(request.op) || is_authorized_after_body(request.op) {
             return Ok(());
         }
@@ -511,9 +512,9 @@ impl<B: Backend> Gateway<B> {
     /// Authorizes an object request whose decision depends on the body, after the body has been read.
     ///
     /// # Errors
-    /// Same as [`Gateway::authorize`].
+    /// Same as [`AccessService::authorize`].
     pub(super) async fn authorize_after_body(&self, request: &mut Request) -> S3Result<()> {
-        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
         request.admission = self.authorize_object_request(request, &bucket, super::action(request)).await?;
         Ok(())
     }
@@ -521,7 +522,7 @@ impl<B: Backend> Gateway<B> {
     /// Authorizes the request's action on its key, and the bypass of governance retention if the request asks for it.
     ///
     /// # Errors
-    /// Same as [`Gateway::authorize`].
+    /// Same as [`AccessService::authorize`].
     async fn authorize_object_request(
         &self,
         request: &Request,
@@ -542,11 +543,11 @@ impl<B: Backend> Gateway<B> {
     /// Authorizes one action on the request's key.
     ///
     /// # Errors
-    /// Same as [`Gateway::authorize`].
+    /// Same as [`AccessService::authorize`].
     async fn authorize_request_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
         if depends_on_object(request, bucket, action) {
             // These actions change the object, which native ACLs can allow without allowing a read.
-            let object = self.target_object(request)?;
+            let object = self.shared.target_object(request)?;
             let version = version_of(&request.query)?;
             let admission = match self.stat_as(request, Admission::ByS3Rules, &object, version).await {
                 Ok(info) => self.authorize_row(request, bucket, action, &object, (&info, version))?,
@@ -586,12 +587,12 @@ impl<B: Backend> Gateway<B> {
             Some(upload) => (upload.owner, upload.meta),
             // A repeated completion finds the object in place of its upload.
             None if request.op == Op::CompleteMultipartUpload => {
-                let object = self.target_object(request)?;
+                let object = self.shared.target_object(request)?;
                 let bucket = Some(object.address());
                 let key = object.key;
                 let lookup = om::LookupKey { bucket, key, omit_keys: true, only_range: true, ..Default::default() };
-                let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
-                match self.client.lookup_key(&ctx, lookup).await {
+                let ctx = request.call_context(Admission::ByS3Rules, self.shared.timeout());
+                match self.shared.client.lookup_key(&ctx, lookup).await {
                     Ok(found) => found.info.map(|info| (info.owner, info.meta)).unwrap_or_default(),
                     Err(error) if is_missing(&error) => return Ok(()),
                     Err(error) => return Err(error.into()),
@@ -616,7 +617,7 @@ impl<B: Backend> Gateway<B> {
             return Ok(());
         }
         self.inherit(request, bucket, &info.owner, info.meta.clone().unwrap_or_default())?;
-        let object = self.target_object(request)?;
+        let object = self.shared.target_object(request)?;
         let admission = self.authorize_key(request, bucket, Action::PutObject, (&object.key, ""))?;
         self.settle(request, admission, object.planned_commit("", None, Origin::Put)).await
     }
@@ -640,9 +641,14 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn find_upload(&self, request: &Request) -> S3Result<Option<om::PartList>> {
-        let object = self.target_object(request)?;
+        let object = self.shared.target_object(request)?;
         let list = UploadSettings::request(object.address(), object.key, request.upload_id()?);
-        match self.client.list_parts(&request.call_context(Admission::ByS3Rules, self.timeout()), list).await {
+        match self
+            .shared
+            .client
+            .list_parts(&request.call_context(Admission::ByS3Rules, self.shared.timeout()), list)
+            .await
+        {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.code == ErrorCode::UploadNotFound => Ok(None),
             Err(error) => Err(error.into()),
@@ -661,7 +667,7 @@ impl<B: Backend> Gateway<B> {
         object: &mut ObjectRef,
         lookup: om::LookupKey,
     ) -> S3Result<om::KeyFound> {
-        let bucket = self.bucket(request, &object.bucket).await?;
+        let bucket = self.shared.bucket(request, &object.bucket).await?;
         let lookup = om::LookupKey {
             bucket: Some(object.address()),
             key: object.key.clone(),
@@ -675,7 +681,7 @@ impl<B: Backend> Gateway<B> {
             false => self.authorize_key(request, &bucket, action, (&object.key, &lookup.version))?,
         };
         self.set_admission(request, object, before_lookup);
-        let found = self.client.lookup_key(&object.ctx, lookup.clone()).await;
+        let found = self.shared.client.lookup_key(&object.ctx, lookup.clone()).await;
         if before_lookup == Admission::ByNativeAcls {
             return Ok(found?);
         }
@@ -701,7 +707,7 @@ impl<B: Backend> Gateway<B> {
         };
         if after_lookup == Admission::ByNativeAcls {
             self.set_admission(request, object, after_lookup);
-            let found = self.client.lookup_key(&object.ctx, lookup.clone()).await?;
+            let found = self.shared.client.lookup_key(&object.ctx, lookup.clone()).await?;
             // The key may have been written between the two lookups, and a `Deny` may match the new object.
             if let Some(info) = found.info.as_ref().filter(|info| needs_object && !info.delete_marker) {
                 let on_row = self.authorize_row(request, &bucket, action, object, (info, &lookup.version))?;
@@ -734,12 +740,12 @@ impl<B: Backend> Gateway<B> {
         let key = object.key.clone();
         let version = version.to_owned();
         let lookup = om::LookupKey { bucket, key, version, omit_keys: true, only_range: true, ..Default::default() };
-        let found = self.client.lookup_key(&self.ctx_with(request, admission), lookup).await?;
+        let found = self.shared.client.lookup_key(&self.shared.ctx_with(request, admission), lookup).await?;
         found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))
     }
 
     fn set_admission(&self, request: &Request, object: &mut ObjectRef, admission: Admission) {
         object.admission = admission;
-        object.ctx = self.ctx_with(request, admission);
+        object.ctx = self.shared.ctx_with(request, admission);
     }
 }

@@ -292,7 +292,7 @@ async fn user_with_identity_policies_lists_account_buckets_and_owns_none() {
         .assert_status(403, "AccessDenied");
     // Native ACLs do not grant permissions that the user's identity policies omit.
     fixture.backend.state.lock().native_acl_users = Some(vec!["bob"]);
-    fixture.gateway.buckets.invalidate("s3v", "own");
+    fixture.gateway.shared.bucket_cache.invalidate("s3v", "own");
     fixture
         .send(call("PUT", "/own/k").body("x").user("bob").with_policy(read))
         .await
@@ -525,7 +525,7 @@ async fn owning_a_link_grants_no_access_to_its_source_bucket() {
         state.buckets.get_mut("link").unwrap().info.source = source;
         state.link_owners.insert("link".to_owned(), "carol".to_owned());
     }
-    fixture.gateway.buckets.invalidate("s3v", "link");
+    fixture.gateway.shared.bucket_cache.invalidate("s3v", "link");
     for (user, status) in [("bob", 403), ("carol", 200)] {
         fixture
             .send(call("PUT", "/link/k").body("x").user(user))
@@ -549,7 +549,7 @@ async fn writer_authorized_by_native_acls_owns_the_object() {
         r#"{"Statement": {"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": "s3:PutObject", "Resource": "*"}}"#;
     fixture.send(call("PUT", "/bucket?policy").body(policy)).await.assert_status(204, "");
     fixture.backend.state.lock().native_acl_users = Some(vec!["bob", "carol"]);
-    fixture.gateway.buckets.invalidate("s3v", "bucket");
+    fixture.gateway.shared.bucket_cache.invalidate("s3v", "bucket");
     for (user, expected) in [("bob", "alice"), ("carol", "carol"), ("alice", "alice")] {
         fixture.send(call("PUT", format!("/bucket/{user}")).body("x").user(user)).await.ok();
         assert_eq!(owner(user), expected, "{user}");
@@ -560,7 +560,7 @@ async fn writer_authorized_by_native_acls_owns_the_object() {
 async fn falls_back_to_native_acls_if_s3_rules_grant_nothing() {
     let (fixture, upload) = fixture_with_acls().await;
     fixture.backend.state.lock().native_acl_users = Some(vec!["carol"]);
-    fixture.gateway.buckets.invalidate("s3v", "bucket");
+    fixture.gateway.shared.bucket_cache.invalidate("s3v", "bucket");
     for (user, status) in [("alice", 200), ("carol", 200), ("bob", 403), ("", 403)] {
         for uri in ["/bucket/k", "/bucket", "/bucket/k?tagging"] {
             let response = fixture.send(call("GET", uri).user(user)).await;
@@ -683,7 +683,7 @@ async fn key_that_resembles_a_snapshot_path_keeps_its_acl() {
     ] {
         let (fixture, _) = fixture_with_acls().await;
         fixture.backend.state.lock().buckets.get_mut("bucket").unwrap().info.layout = layout.into();
-        fixture.gateway.buckets.invalidate("s3v", "bucket");
+        fixture.gateway.shared.bucket_cache.invalidate("s3v", "bucket");
         let uri = format!("/bucket/{key}");
         fixture.send(call("PUT", &uri).header("x-amz-acl", "public-read").body("x")).await.ok();
         assert_eq!(fixture.send(call("GET", &uri).user("")).await.status, status, "{layout} {key}");
@@ -776,7 +776,7 @@ async fn native_acls_allow_changing_an_object_that_the_user_cannot_read() {
     let (fixture, upload) = fixture_with_acls().await;
     fixture.backend.state.lock().native_acl_users = Some(vec!["bob"]);
     fixture.backend.state.lock().native_acls_refuse_reads = true;
-    fixture.gateway.buckets.invalidate("s3v", "bucket");
+    fixture.gateway.shared.bucket_cache.invalidate("s3v", "bucket");
     for op in [Op::PutObjectTagging, Op::DeleteObjectTagging, Op::PutObjectAcl] {
         send_sample(&fixture, op, &upload, "carol").await.assert_status(403, "AccessDenied");
         let response = send_sample(&fixture, op, &upload, "bob").await;

@@ -21,7 +21,7 @@ use super::{Request, page, tagging};
 use crate::access::{NewBucket, acl_from_headers, acl_setting, ownership_setting, public_access_block_setting};
 use crate::config::ObjectOwnership;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::route::Op;
 use crate::time::iso_8601;
@@ -36,7 +36,7 @@ static ACCESS_POINT_ALIAS: HeaderName = HeaderName::from_static("x-amz-access-po
 static OBJECT_COUNT: HeaderName = HeaderName::from_static(replica::OBJECT_COUNT);
 static BYTES_USED: HeaderName = HeaderName::from_static("x-ozone-bytes-used");
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Lists the user's buckets.
     pub(super) async fn list_buckets(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
@@ -53,8 +53,9 @@ impl<B: Backend> Gateway<B> {
             None => String::new(),
             Some(token) => String::from_utf8_lossy(&page::parse_token(&self.token_key, token)?).into_owned(),
         };
-        let other_region = query.bytes("bucket-region").is_some_and(|region| region != self.config.region.as_bytes());
-        let ctx = self.ctx(&request);
+        let other_region =
+            query.bytes("bucket-region").is_some_and(|region| region != self.shared.config.region.as_bytes());
+        let ctx = self.shared.ctx(&request);
         let user = ctx.user.as_deref().unwrap_or_default();
         let account = request.identity.account();
         // Admins and users with identity policies see all buckets of their account, not only their own.
@@ -69,7 +70,7 @@ impl<B: Backend> Gateway<B> {
                 limit: (max_buckets - buckets.len() as u32).min(LIST_LIMIT_MAX),
                 owner: if lists_whole_account { String::new() } else { user.to_owned() },
             };
-            let page = match self.client.list_buckets(&ctx, list).await {
+            let page = match self.shared.client.list_buckets(&ctx, list).await {
                 Ok(page) => page,
                 // The volume is created together with its first bucket.
                 Err(error) if error.code == ErrorCode::VolumeNotFound => om::BucketList::default(),
@@ -91,7 +92,7 @@ impl<B: Backend> Gateway<B> {
                     out.element("Bucket", |out| {
                         out.text("Name", bucket.address.as_ref().map_or("", |address| &address.bucket));
                         out.value("CreationDate", iso_8601(bucket.created_ms));
-                        out.text("BucketRegion", &self.config.region);
+                        out.text("BucketRegion", &self.shared.config.region);
                     });
                 }
             });
@@ -106,7 +107,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Creates a bucket.
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
-        let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let (document, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
         let mut constraint = String::new();
         let mut tags = HashMap::new();
         if !document.is_empty() {
@@ -117,10 +118,10 @@ impl<B: Backend> Gateway<B> {
                 }
             }
             let location = root.get("LocationConstraint")?.map(str::trim).unwrap_or_default();
-            if !location.is_empty() && location != self.config.region && !self.config.accept_any_region {
+            if !location.is_empty() && location != self.shared.config.region && !self.shared.config.accept_any_region {
                 return Err(S3Error::new(
                     S3Code::InvalidLocationConstraint,
-                    format!("the location constraint must match this server's region `{}`", self.config.region),
+                    format!("the location constraint must match this server's region `{}`", self.shared.config.region),
                 )
                 .detail("LocationConstraint", location));
             }
@@ -130,11 +131,11 @@ impl<B: Backend> Gateway<B> {
             }
         }
         request.extras.new_bucket = Some(Box::new(NewBucket { location: constraint, tags: tags.clone() }));
-        self.authorize(&mut request).await?;
+        self.access.authorize(&mut request).await?;
         if !tags.is_empty() {
-            self.authorize_without_bucket(&request, Action::TagResource)?;
+            self.access.authorize_without_bucket(&request, Action::TagResource)?;
         }
-        let ctx = self.ctx(&request);
+        let ctx = self.shared.ctx(&request);
         let address = request.bucket_address()?;
         let object_lock = request.headers.get("x-amz-bucket-object-lock-enabled");
         let object_lock = object_lock.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
@@ -147,12 +148,12 @@ impl<B: Backend> Gateway<B> {
             tags,
             ..Default::default()
         };
-        let created = self.client.create_bucket(&ctx, create).await;
-        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
+        let created = self.shared.client.create_bucket(&ctx, create).await;
+        self.shared.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());
         match created {
             Ok(_) => {}
             Err(error) if error.code == ErrorCode::BucketAlreadyExists => {
-                let existing = self.bucket(&request, request.bucket()?.as_str()).await?;
+                let existing = self.shared.bucket(&request, request.bucket()?.as_str()).await?;
                 let is_owner = existing.is_owned_by(request.identity.user());
                 let code = if is_owner { S3Code::BucketAlreadyOwnedByYou } else { S3Code::BucketAlreadyExists };
                 return Err(S3Error::from(code).detail("BucketName", request.bucket()?.as_str()));
@@ -170,7 +171,7 @@ impl<B: Backend> Gateway<B> {
                 let message = "object ownership must be BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter";
                 S3Error::invalid_argument(OWNERSHIP, name.as_bytes(), message)
             })?),
-            None => match self.config.object_ownership {
+            None => match self.shared.config.object_ownership {
                 ObjectOwnership::BucketOwnerEnforced => Some(Ownership::BucketOwnerEnforced),
                 ObjectOwnership::BucketOwnerPreferred => Some(Ownership::BucketOwnerPreferred),
                 // No ownership controls, which was S3's default before April 2023.
@@ -181,7 +182,7 @@ impl<B: Backend> Gateway<B> {
         if ownership != Some(Ownership::BucketOwnerEnforced) {
             settings.push(ownership_setting(ownership));
         }
-        if !self.config.block_public_access {
+        if !self.shared.config.block_public_access {
             settings.push(public_access_block_setting(None));
         }
         let Some(requested) = acl_from_headers(&request.headers)? else { return Ok(settings) };
@@ -193,10 +194,10 @@ impl<B: Backend> Gateway<B> {
         if ownership == Some(Ownership::BucketOwnerEnforced) {
             return Err(S3Code::InvalidBucketAclWithObjectOwnership.into());
         }
-        if self.config.block_public_access && acl.is_public() {
+        if self.shared.config.block_public_access && acl.is_public() {
             return Err(S3Code::InvalidBucketAclWithBlockPublicAccessError.into());
         }
-        self.check_grantees(request, &requested).await?;
+        self.permissions.check_grantees(request, &requested).await?;
         settings.push(acl_setting(&acl));
         Ok(settings)
     }
@@ -204,8 +205,8 @@ impl<B: Backend> Gateway<B> {
     /// Checks that a bucket exists, and returns its object count and used bytes.
     pub(super) async fn head_bucket(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
-        let takes_replicas = self.bucket(&request, request.bucket()?.as_str()).await?.takes_replicas;
+        let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
+        let takes_replicas = self.shared.bucket(&request, request.bucket()?.as_str()).await?.takes_replicas;
         let mut response = super::replica::announce(Response::ok(), takes_replicas);
         if takes_replicas {
             let peer = om::SitePeer { bucket_id: bucket.id, created_ms: bucket.created_ms, role: bucket.site };
@@ -215,7 +216,7 @@ impl<B: Backend> Gateway<B> {
             .number(OBJECT_COUNT.clone(), bucket.key_count)
             .number(BYTES_USED.clone(), bucket.used_bytes)
             .header(ACCESS_POINT_ALIAS.clone(), HeaderValue::from_static("false"))
-            .text(BUCKET_REGION.clone(), &self.config.region)
+            .text(BUCKET_REGION.clone(), &self.shared.config.region)
     }
 
     /// Adds `x-amz-bucket-region` to a listing, or to an error other than a missing bucket. SDKs read it from a
@@ -225,28 +226,28 @@ impl<B: Backend> Gateway<B> {
             Some(code) => code != S3Code::NoSuchBucket.name(),
             None => matches!(op, Some(Op::ListObjects | Op::ListObjectsV2)),
         };
-        if has_region && let Ok(region) = HeaderValue::from_str(&self.config.region) {
+        if has_region && let Ok(region) = HeaderValue::from_str(&self.shared.config.region) {
             out.insert(&BUCKET_REGION, region);
         }
     }
 
     /// Deletes an empty bucket.
     pub(super) async fn delete_bucket(&self, request: Request) -> S3Result<Response> {
-        let ctx = self.ctx_with_session(&request);
+        let ctx = self.shared.ctx_with_session(&request);
         let address = request.bucket_address()?;
         let delete = om::DeleteBucket { address: Some(address.clone()) };
-        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
-        match self.client.delete_bucket(&ctx, delete.clone()).await {
+        self.shared.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());
+        match self.shared.client.delete_bucket(&ctx, delete.clone()).await {
             Ok(om::Empty {}) => return Ok(Response::no_content()),
             Err(error) if error.code == ErrorCode::BucketNotEmpty => {}
             Err(error) => return Err(error.into()),
         }
         let list = om::ListVersions { bucket: Some(address.clone()), limit: 1, ..Default::default() };
-        if !self.client.list_versions(&ctx, list).await?.versions.is_empty() {
+        if !self.shared.client.list_versions(&ctx, list).await?.versions.is_empty() {
             return Err(S3Code::BucketNotEmpty.into());
         }
         self.abort_all_uploads(&ctx, &address).await?;
-        self.client.delete_bucket(&ctx, delete).await?;
+        self.shared.client.delete_bucket(&ctx, delete).await?;
         Ok(Response::no_content())
     }
 
@@ -255,9 +256,10 @@ impl<B: Backend> Gateway<B> {
     async fn abort_all_uploads(&self, ctx: &CallContext, address: &om::BucketAddress) -> S3Result<()> {
         loop {
             let list = om::ListUploads { bucket: Some(address.clone()), limit: LIST_LIMIT_MAX, ..Default::default() };
-            let page = self.client.list_uploads(ctx, list).await?;
+            let page = self.shared.client.list_uploads(ctx, list).await?;
             for om::UploadInfo { key, upload, .. } in page.uploads {
                 match self
+                    .shared
                     .client
                     .abort_upload(ctx, om::AbortUpload { bucket: Some(address.clone()), key, upload })
                     .await
@@ -277,8 +279,8 @@ impl<B: Backend> Gateway<B> {
     /// Returns a bucket's region. As in S3, the result is empty for `us-east-1`.
     pub(super) async fn get_bucket_location(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        self.client.info_bucket(&self.ctx(&request), info).await?;
-        let region = if self.config.region == "us-east-1" { "" } else { &self.config.region };
+        self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
+        let region = if self.shared.config.region == "us-east-1" { "" } else { &self.shared.config.region };
         Ok(Response::xml(document("LocationConstraint", |out| out.content(region))))
     }
 }

@@ -8,7 +8,7 @@ use super::backend::Backend;
 use super::bucket_cache::Bucket;
 use crate::encryption::{EncryptionMode, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
@@ -74,10 +74,10 @@ pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::DefaultEncryptio
     Ok(parsed)
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Returns a bucket's default encryption.
     pub(super) async fn get_bucket_encryption(&self, request: Request) -> S3Result<Response> {
-        let default: Option<om::DefaultEncryption> = self.get_setting(&request, SettingKind::Encryption).await?;
+        let default: Option<om::DefaultEncryption> = self.shared.get_setting(&request, SettingKind::Encryption).await?;
         let om::DefaultEncryption { algorithm, key, bucket_key, blocked_types } =
             default.ok_or(S3Code::ServerSideEncryptionConfigurationNotFoundError)?;
         Ok(Response::xml(document(ROOT, |out| {
@@ -102,8 +102,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets a bucket's default encryption.
     pub(super) async fn put_bucket_encryption(&self, mut request: Request) -> S3Result<Response> {
-        let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Encryption, &parse_configuration(&document)?).await?;
+        let (document, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.shared.put_setting(&request, SettingKind::Encryption, &parse_configuration(&document)?).await?;
         Ok(Response::ok())
     }
 }

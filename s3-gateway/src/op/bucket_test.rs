@@ -78,7 +78,7 @@ async fn validates_create_bucket_configuration() {
 #[tokio::test]
 async fn request_documents_count_toward_the_memory_limit() {
     let fixture = Fixture::with_config(|config| config.memory_wait = TimeSpan::millis(10)).await;
-    let reservation = fixture.gateway.memory.reserve(u64::MAX).await.unwrap();
+    let reservation = fixture.gateway.shared.memory.reserve(u64::MAX).await.unwrap();
     let calls = || {
         let configuration = "<CreateBucketConfiguration></CreateBucketConfiguration>";
         let keys = "<Delete><Object><Key>k</Key></Object></Delete>";

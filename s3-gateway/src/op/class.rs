@@ -11,7 +11,7 @@ use ozone_common::replication::Replication;
 
 use super::backend::Backend;
 use crate::error::{S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta::STORAGE_CLASS;
 
 /// The user metadata key through which a writer chooses the replication.
@@ -19,7 +19,7 @@ const STORAGE_CONFIG_KEY: &str = "storage-config";
 /// The only storage class for which `STORAGE_CONFIG_KEY` takes effect.
 const CONFIGURABLE_CLASS: &str = "STANDARD_IA";
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Returns the bucket info to write an object with, adjusted for the object's storage class. Records the class's
     /// replication in `meta`.
     ///
@@ -35,7 +35,7 @@ impl<B: Backend> Gateway<B> {
             Some(text) => Some(Replication::parse_requested(text).map_err(|error| {
                 S3Error::invalid_argument("x-amz-meta-storage-config", text.as_bytes(), error.message)
             })?),
-            None => self.config.storage_class(class)?,
+            None => self.shared.config.storage_class(class)?,
         };
         let Some(requested) = requested else { return Ok(Cow::Borrowed(bucket)) };
         // The bucket's inline limit assumes its own replica count, so it does not apply if the class needs more

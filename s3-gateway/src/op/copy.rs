@@ -29,7 +29,7 @@ use crate::body::{Algorithm, DigestOptions, Digester};
 use crate::condition::{ConditionResult, ReadConditions};
 use crate::encryption::{EncryptionKey, customer_key_for_source, put_new_encryption_headers, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta;
 use crate::response::{KEEP_ALIVE_DELAY, Response};
 use crate::route::{Op, key_name, percent_decode};
@@ -118,7 +118,7 @@ impl Directive {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Looks up the copy source, or only `range` of it, and evaluates its preconditions.
     ///
     /// # Errors
@@ -135,7 +135,7 @@ impl<B: Backend> Gateway<B> {
         };
         let has_version = !source.version.is_empty();
         let action = if has_version { Action::GetObjectVersion } else { Action::GetObject };
-        let mut object = self.other_object(request, &source.bucket, source.key.clone());
+        let mut object = self.shared.other_object(request, &source.bucket, source.key.clone());
         let version = source.version.clone();
         let (data_offset, data_length) = range.map_or((0, 0), |range| (range.start, range.end - range.start));
         let lookup = om::LookupKey {
@@ -146,7 +146,7 @@ impl<B: Backend> Gateway<B> {
             markers: has_version,
             ..Default::default()
         };
-        let found = self.lookup_authorized(request, action, &mut object, lookup).await;
+        let found = self.access.lookup_authorized(request, action, &mut object, lookup).await;
         let found =
             found.map_err(|error| name_missing(error, &source.bucket, &source.key, source.version.as_bytes()))?;
         let info = found.info.clone().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
@@ -189,15 +189,15 @@ impl<B: Backend> Gateway<B> {
         lock: Option<&EncryptionKey>,
     ) -> S3Result<StoredBody<B>> {
         let length = range.end - range.start;
-        let mut upload = self.uploads.begin(&self.client, &destination.ctx, commit, Some(length)).await?;
-        self.client.await_placement(&destination.ctx, bucket, Some(length)).await?;
-        let _reservation = self.reserve_copy(length).await?;
+        let mut upload = self.uploads.begin(&self.shared.client, &destination.ctx, commit, Some(length)).await?;
+        self.shared.client.await_placement(&destination.ctx, bucket, Some(length)).await?;
+        let _reservation = self.shared.reserve_copy(length).await?;
         let source = resolved.object.address();
         let mut reader =
             self.open_reader(&resolved.object.ctx, &source, &resolved.found, range, resolved.lock.as_ref())?;
         let (mut writer, salt) = self.open_writer(&destination.ctx, bucket, Some(length), lock)?;
         let required_digests = DigestOptions { md5: true, stored: Some(algorithm), ..DigestOptions::default() };
-        let mut digester = Digester::new(required_digests, self.md5.clone());
+        let mut digester = Digester::new(required_digests, self.shared.md5.clone());
         while let Some(bytes) = reader.next().await? {
             digester.ready().await?;
             digester.push(&bytes);
@@ -211,14 +211,14 @@ impl<B: Backend> Gateway<B> {
             .into());
         }
         let digests = digester.finish().await?.to_store()?;
-        let written = writer.finish(&destination.ctx.renewed(self.timeout())).await?;
+        let written = writer.finish(&destination.ctx.renewed(self.shared.timeout())).await?;
         let overhead = written.length - length;
         Ok(StoredBody { upload, written, digests, client_checksum: None, salt, overhead, length })
     }
 
     /// Creates an object by copying another object's data.
     pub(super) async fn copy_object(self: Arc<Self>, mut request: Request) -> S3Result<Response> {
-        let mut destination = self.target_object(&request)?;
+        let mut destination = self.shared.target_object(&request)?;
         let directive = Directive::from_header(&request.headers, "x-amz-metadata-directive")?;
         let tagging = Directive::from_header(&request.headers, "x-amz-tagging-directive")?;
         let request_meta = object_meta::from_headers(&request.headers)?;
@@ -261,17 +261,17 @@ impl<B: Backend> Gateway<B> {
         if tagging == Directive::Copy && !tags.is_empty() {
             let version = &resolved.source.version;
             let action = access::action(Op::GetObjectTagging, !version.is_empty());
-            self.authorize_on_found_object(&request, &resolved.object, action, &resolved.info, version).await?;
+            self.access.authorize_on_found_object(&request, &resolved.object, action, &resolved.info, version).await?;
         }
-        let bucket = self.bucket(&request, &destination.bucket).await?;
+        let bucket = self.shared.bucket(&request, &destination.bucket).await?;
         if tagging == Directive::Copy && (request.headers.contains_key(object_meta::TAGGING) || !tags.is_empty()) {
             // The new object's tags are known only now, so authorize again for policies with conditions on tags.
             request.extras.tags = Some(tags.clone());
-            self.authorize_also(&mut request, &bucket, Action::PutObject, &destination.key)?;
-            destination = self.target_object(&request)?;
+            self.access.authorize_also(&mut request, &bucket, Action::PutObject, &destination.key)?;
+            destination = self.shared.target_object(&request)?;
         }
         meta.tags = tags;
-        self.apply_ownership(&request, &bucket, &destination.key, &mut meta).await?;
+        self.permissions.apply_ownership(&request, &bucket, &destination.key, &mut meta).await?;
         let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?.into_owned();
         let length = resolved.info.length;
@@ -281,20 +281,20 @@ impl<B: Backend> Gateway<B> {
         put_source_version(&mut headers, &resolved.info.version);
         // A slow copy sends its headers before its modification time is known. The expiration then counts from now.
         let mut early_headers = headers.clone();
-        put_expiration(&mut early_headers, &bucket, &destination.key, length, &tags, self.env.clock.now_ms());
+        put_expiration(&mut early_headers, &bucket, &destination.key, length, &tags, self.shared.env.clock.now_ms());
         // The early response or the commit sets this, whichever comes first, so both use the same version ID.
         let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
-        let gateway = self.clone();
+        let service = self.clone();
         let version = assigned_version.clone();
         let work = async move {
             let commit = destination.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
             let key = lock.as_ref();
             let stored =
-                gateway.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
+                service.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
             meta.encryption = stored.encryption(lock.as_ref());
             stored.digests.describe(&mut meta);
             let origin = Origin::Copy { version: *version.get_or_init(|| None) };
-            let committed = gateway.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await;
+            let committed = service.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await;
             let committed = finish_upload(stored.upload, committed)?;
             put_new_version(&mut headers, &committed.version);
             put_expiration(&mut headers, &bucket, &destination.key, length, &tags, committed.modified_ms);
@@ -333,12 +333,12 @@ impl<B: Backend> Gateway<B> {
     /// Chooses the ID of the version that a request will create, in the format of `CommitKey.version`. Returns `None`
     /// if versioning is not enabled.
     async fn assign_version(&self, request: &Request) -> S3Result<Option<u128>> {
-        let object = self.target_object(request)?;
-        if self.bucket(request, &object.bucket).await?.versioning() != om::Versioning::Enabled {
+        let object = self.shared.target_object(request)?;
+        if self.shared.bucket(request, &object.bucket).await?.versioning() != om::Versioning::Enabled {
             return Ok(None);
         }
         // The caller needs no permission to read the key, because only its generation is used.
-        let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
+        let ctx = request.call_context(Admission::ByS3Rules, self.shared.timeout());
         let lookup = om::LookupKey {
             bucket: Some(object.address()),
             key: object.key,
@@ -346,12 +346,12 @@ impl<B: Backend> Gateway<B> {
             only_range: true,
             ..Default::default()
         };
-        let generation = match self.client.lookup_key(&ctx, lookup).await {
+        let generation = match self.shared.client.lookup_key(&ctx, lookup).await {
             Ok(found) => found.info.map_or(0, |info| info.generation),
             Err(error) if error.code == ErrorCode::KeyNotFound => 0,
             Err(error) => return Err(error.into()),
         };
-        Ok(Some((u128::from(generation) << 64) | u128::from(self.env.rng.next_u64())))
+        Ok(Some((u128::from(generation) << 64) | u128::from(self.shared.env.rng.next_u64())))
     }
 }
 

@@ -14,7 +14,7 @@ use super::Request;
 use super::backend::Backend;
 use super::bucket_cache::Bucket;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
@@ -171,17 +171,17 @@ fn configuration_response(cors: &om::Cors) -> Response {
     }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Returns a bucket's CORS rules.
     pub(super) async fn get_bucket_cors(&self, request: Request) -> S3Result<Response> {
-        let cors: Option<om::Cors> = self.get_setting(&request, SettingKind::Cors).await?;
+        let cors: Option<om::Cors> = self.shared.get_setting(&request, SettingKind::Cors).await?;
         cors.map(|cors| configuration_response(&cors)).ok_or_else(|| S3Code::NoSuchCORSConfiguration.into())
     }
 
     /// Replaces a bucket's CORS rules.
     pub(super) async fn put_bucket_cors(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Cors, &parse_configuration(&bytes)?).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.shared.put_setting(&request, SettingKind::Cors, &parse_configuration(&bytes)?).await?;
         Ok(Response::ok())
     }
 
@@ -192,12 +192,16 @@ impl<B: Backend> Gateway<B> {
         volume: &str,
         bucket: &BucketName,
     ) -> S3Result<Arc<Bucket>> {
-        let ctx = CallContext::new(id.clone(), None, self.timeout());
+        let ctx = CallContext::new(id.clone(), None, self.shared.timeout());
         let name = bucket.as_str();
-        Ok(self.buckets.get_anonymous(volume, name, |revision| self.fetch_bucket(&ctx, volume, name, revision)).await?)
+        Ok(self
+            .shared
+            .bucket_cache
+            .get_anonymous(volume, name, |revision| self.shared.fetch_bucket(&ctx, volume, name, revision))
+            .await?)
     }
 
-    /// Handles a CORS preflight request. [`Gateway::add_cors_headers`] adds the headers later, as for any other
+    /// Handles a CORS preflight request. [`BucketService::add_cors_headers`] adds the headers later, as for any other
     /// response.
     pub(crate) async fn preflight(
         &self,
@@ -234,7 +238,7 @@ impl<B: Backend> Gateway<B> {
     /// Adds `Vary` to every response of a bucket with CORS rules. Otherwise a cache could serve a response without CORS
     /// headers to a page of an allowed origin (RFC 9110 §12.5.5). Serving the request has already cached the bucket.
     pub(crate) fn add_vary_header(&self, (volume, bucket): (&str, &BucketName), out: &mut HeaderMap) {
-        if self.buckets.peek(volume, bucket.as_str()).is_some_and(|bucket| bucket.settings.cors.is_some()) {
+        if self.shared.bucket_cache.peek(volume, bucket.as_str()).is_some_and(|bucket| bucket.settings.cors.is_some()) {
             out.insert(header::VARY, VARY.clone());
         }
     }

@@ -18,7 +18,7 @@ use super::object::strict_text;
 use super::version::{DELETE_MARKER, put_version, version_of};
 use crate::condition::must_match;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::response::Response;
 use crate::route::key_name;
 use crate::time::{parse_http_date, parse_iso_8601};
@@ -115,7 +115,7 @@ fn parse_entries(bytes: &[u8]) -> S3Result<(Vec<DeleteEntry>, bool)> {
     Ok((entries, quiet))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Deletes one key or version if the entry's preconditions hold.
     async fn delete_if(
         &self,
@@ -140,7 +140,7 @@ impl<B: Backend> Gateway<B> {
                 only_range: true,
                 ..Default::default()
             };
-            let found = self.client.lookup_key(ctx, lookup).await?;
+            let found = self.shared.client.lookup_key(ctx, lookup).await?;
             let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
             let time_differs = preconditions.modified_ms.is_some_and(|ms| ms / 1000 != info.modified_ms / 1000);
             let etag_differs = conditions.if_generation != 0 && conditions.if_generation != info.generation;
@@ -159,12 +159,12 @@ impl<B: Backend> Gateway<B> {
             version: version.clone(),
             bypass_governance,
         };
-        self.client.delete_key(ctx, delete).await.map_err(S3Error::from_conditional_write)
+        self.shared.client.delete_key(ctx, delete).await.map_err(S3Error::from_conditional_write)
     }
 
     /// Deletes an object. An unconditional delete succeeds even if the object does not exist.
     pub(super) async fn delete_object(&self, request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let preconditions = DeleteConditions::from_headers(&request.headers)?;
         let entry =
             DeleteEntry { key: object.key.clone(), version: version_of(&request.query)?.to_owned(), preconditions };
@@ -172,7 +172,7 @@ impl<B: Backend> Gateway<B> {
             let DeleteEntry { key, version, .. } = entry;
             let mut delete = om::DeleteKey { bucket: Some(object.address()), key, version, ..Default::default() };
             super::replica::add_to(&mut delete.conditions, &request);
-            Box::pin(self.client.delete_key(&object.ctx, delete)).await?
+            Box::pin(self.shared.client.delete_key(&object.ctx, delete)).await?
         } else {
             self.delete_if(&object.ctx, &object.address(), &entry, requests_governance_bypass(&request)).await?
         };
@@ -201,7 +201,7 @@ impl<B: Backend> Gateway<B> {
             versions.clear();
         }
         let delete = om::DeleteKeys { bucket: Some(bucket.clone()), keys, versions, bypass_governance };
-        let om::DeleteKeysReply { errors, deleted } = self.client.delete_keys(ctx, delete).await?;
+        let om::DeleteKeysReply { errors, deleted } = self.shared.client.delete_keys(ctx, delete).await?;
         if errors.len() != entries.len() || deleted.len() != entries.len() {
             return Err(Error::internal("the OM's DeleteKeys response has the wrong number of results").into());
         }
@@ -219,14 +219,14 @@ impl<B: Backend> Gateway<B> {
         request: &mut Request,
         entries: &[DeleteEntry],
     ) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
-        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
         let address = request.bucket_address()?;
         let bypass = requests_governance_bypass(request);
         let mut admissions: Vec<S3Result<Admission>> = Vec::with_capacity(entries.len());
         let mut last_yield = Instant::now();
         for entry in entries {
             request.extras.entry_etag.clone_from(&entry.preconditions.etag);
-            admissions.push(self.authorize_delete_entry(request, &bucket, (&entry.key, &entry.version)));
+            admissions.push(self.access.authorize_delete_entry(request, &bucket, (&entry.key, &entry.version)));
             // Evaluating long policies for many keys can starve other tasks on this thread.
             if last_yield.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
@@ -235,7 +235,7 @@ impl<B: Backend> Gateway<B> {
         }
         let mut outcomes: Vec<Option<S3Result<om::KeyDeleted>>> = entries.iter().map(|_| None).collect();
         for by in [Admission::ByS3Rules, Admission::ByNativeAcls] {
-            let ctx = self.ctx_with(request, by);
+            let ctx = self.shared.ctx_with(request, by);
             // Delete keys before versions, because a request may name both a key and one of its versions.
             for with_version in [false, true] {
                 let is_in_batch = |index: &usize| {
@@ -257,7 +257,7 @@ impl<B: Backend> Gateway<B> {
                 (Some(outcome), _) => outcome,
                 (None, Err(error)) => Err(error),
                 (None, Ok(admission)) => {
-                    let ctx = self.ctx_with(request, admission);
+                    let ctx = self.shared.ctx_with(request, admission);
                     self.delete_if(&ctx, &address, entry, bypass).await
                 }
             });
@@ -274,7 +274,7 @@ impl<B: Backend> Gateway<B> {
                 "DeleteObjects requires a Content-MD5 or x-amz-checksum-* header",
             ));
         }
-        let (document, _reservation) = self.read_document(&mut request, DELETE_MAX).await?;
+        let (document, _reservation) = self.shared.read_document(&mut request, DELETE_MAX).await?;
         let (entries, quiet) = parse_entries(&document)?;
         let outcomes = self.delete_entries(&mut request, &entries).await?;
         Ok(Response::xml(xml::document("DeleteResult", |out| {

@@ -18,7 +18,7 @@ use crate::auth::AuthMethod;
 use crate::condition::if_range_matches;
 use crate::encryption::{EncryptionKey, Keyring, PlaintextReader, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::response::{ByteStream, Response};
 
 /// Maximum number of lookups for an object that keeps being overwritten before its first byte is read.
@@ -177,7 +177,7 @@ fn prepare_response(
     Ok(Ok(PreparedResponse { response, length, range }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Returns a reader for a byte range of an object that has been looked up. `lock` decrypts an encrypted object.
     pub(super) fn open_reader(
         &self,
@@ -190,9 +190,11 @@ impl<B: Backend> Gateway<B> {
         match lock {
             Some(lock) => {
                 let stored = as_stored(found.clone());
-                PlaintextReader::decrypting(found, lock, range, |range| self.client.reader(ctx, bucket, &stored, range))
+                PlaintextReader::decrypting(found, lock, range, |range| {
+                    self.shared.client.reader(ctx, bucket, &stored, range)
+                })
             }
-            None => self.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
+            None => self.shared.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
         }
     }
 
@@ -208,12 +210,12 @@ impl<B: Backend> Gateway<B> {
             if may_be_whole && matches!(selection, Selection::Range(_)) { Selection::Whole } else { selection };
         let version = version_of(&request.query)?;
         let lookup = om::LookupKey { want_data, version: version.to_owned(), markers: true, ..selection.lookup() };
-        reject_delete_marker(self.lookup_authorized(request, action(request), object, lookup).await?, version)
+        reject_delete_marker(self.access.lookup_authorized(request, action(request), object, lookup).await?, version)
     }
 
     /// Returns an object's metadata.
     pub(super) async fn head_object(&self, request: Request) -> S3Result<Response> {
-        let mut object = self.target_object(&request)?;
+        let mut object = self.shared.target_object(&request)?;
         let selection = Selection::from_request(&request)?;
         let found = self.lookup_for_read(&request, &mut object, selection, false).await?;
         let info = found.info.clone().unwrap_or_default();
@@ -221,7 +223,7 @@ impl<B: Backend> Gateway<B> {
         match prepare_response(&request, selection, &info)? {
             Ok(mut prepared) => {
                 self.put_expiration(&mut prepared.response, &request, &object, &found).await?;
-                self.remove_forbidden_headers(&request, &object, &info, &mut prepared.response.headers).await?;
+                self.access.remove_forbidden_headers(&request, &object, &info, &mut prepared.response.headers).await?;
                 Ok(prepared.response.number(header::CONTENT_LENGTH, prepared.length))
             }
             Err(response) => Ok(response),
@@ -230,7 +232,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns an object, or a range of it.
     pub(super) async fn get_object(&self, request: Request) -> S3Result<Response> {
-        let mut object = self.target_object(&request)?;
+        let mut object = self.shared.target_object(&request)?;
         let selection = Selection::from_request(&request)?;
         for _ in 1..ATTEMPTS_MAX {
             match self.try_get(&request, &mut object, selection).await? {
@@ -253,7 +255,7 @@ impl<B: Backend> Gateway<B> {
         found: &om::KeyFound,
     ) -> S3Result<()> {
         if found.settings != 0 && !request.query.has("versionId") {
-            let bucket = self.bucket(request, &object.bucket).await?;
+            let bucket = self.shared.bucket(request, &object.bucket).await?;
             let info = found.info.as_ref();
             let tags = info.and_then(|info| info.meta.as_ref()).map(|meta| &meta.tags);
             if let (Some(info), Some(tags)) = (info, tags) {
@@ -281,19 +283,19 @@ impl<B: Backend> Gateway<B> {
             Err(response) => return Ok(Ok(response)),
         };
         self.put_expiration(&mut response, request, object, &found).await?;
-        self.remove_forbidden_headers(request, object, info, &mut response.headers).await?;
+        self.access.remove_forbidden_headers(request, object, info, &mut response.headers).await?;
         if length == 0 {
             return Ok(Ok(response));
         }
         // S3A names the object's last byte where other clients leave the range open.
         let is_seek = matches!(selection, Selection::Range(ByteRange::From(1.., _))) && range.end == info.length;
         let mut reader = self.open_reader(&object.ctx, &object.address(), &found, range, lock.as_ref())?;
-        let mut flow = self.memory.flow(length.min(self.read_window())).await?;
+        let mut flow = self.shared.memory.flow(length.min(self.shared.read_window())).await?;
         if is_seek {
             flow.expect_early_end();
         }
         if !request.extras.is_site_worker {
-            flow.set_throttle(self.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
+            flow.set_throttle(self.access.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
         }
         reader.set_window(flow.window());
         // Read the first chunk before sending the headers, so that an early failure can still become an error response.

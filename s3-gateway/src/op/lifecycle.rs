@@ -19,7 +19,7 @@ use super::backend::Backend;
 use super::bucket_cache::Bucket;
 use super::object::strict_text;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::route::percent_encode;
 use crate::time::{http_date, iso_8601, parse_iso_8601};
@@ -303,10 +303,10 @@ fn encode_rule_id(id: &str) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Returns a bucket's lifecycle rules.
     pub(super) async fn get_bucket_lifecycle(&self, request: Request) -> S3Result<Response> {
-        let lifecycle: Option<om::Lifecycle> = self.get_setting(&request, SettingKind::Lifecycle).await?;
+        let lifecycle: Option<om::Lifecycle> = self.shared.get_setting(&request, SettingKind::Lifecycle).await?;
         let lifecycle = lifecycle.ok_or(S3Code::NoSuchLifecycleConfiguration)?;
         let response = Response::xml(document(ROOT, |out| {
             lifecycle.rules.iter().for_each(|rule| out.element("Rule", |out| write_rule(out, rule)));
@@ -316,23 +316,26 @@ impl<B: Backend> Gateway<B> {
 
     /// Replaces a bucket's lifecycle rules.
     pub(super) async fn put_bucket_lifecycle(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        let mut lifecycle = parse_configuration(&bytes, &*self.env.rng)?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let mut lifecycle = parse_configuration(&bytes, &*self.shared.env.rng)?;
         let varies = parse_minimum_size(&request.headers)?;
         lifecycle.rules.iter_mut().for_each(|rule| rule.minimum_size_varies = varies);
         if lifecycle.rules.iter().any(Rule::has_transitions) {
-            let reloaded = self.config.updates.latest();
-            transition::map_classes(&mut lifecycle, &reloaded.as_deref().unwrap_or(&self.config).storage_classes)?;
+            let reloaded = self.shared.config.updates.latest();
+            transition::map_classes(
+                &mut lifecycle,
+                &reloaded.as_deref().unwrap_or(&self.shared.config).storage_classes,
+            )?;
             self.require_transition_support(&request).await?;
         }
-        self.put_setting(&request, SettingKind::Lifecycle, &lifecycle).await?;
+        self.shared.put_setting(&request, SettingKind::Lifecycle, &lifecycle).await?;
         Ok(with_minimum_size(Response::ok(), &lifecycle))
     }
 
     /// Fails if the OM is of 0.1, which would store transitions and ignore them.
     async fn require_transition_support(&self, request: &Request) -> S3Result<()> {
         let probe = om::GetBucketWork { bucket: Some(request.bucket_address()?) };
-        match self.client.get_bucket_work(&self.ctx(request), probe).await {
+        match self.shared.client.get_bucket_work(&self.shared.ctx(request), probe).await {
             Err(error) if error.code == ErrorCode::NotSupported => {
                 Err(S3Error::new(S3Code::NotImplemented, "transitions require that the cluster's upgrade is finalized"))
             }

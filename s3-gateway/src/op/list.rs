@@ -15,7 +15,7 @@ use super::backend::Backend;
 use super::{Request, checksum_type, page};
 use crate::body::Algorithm;
 use crate::error::S3Result;
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::object_meta::storage_class_of;
 use crate::response::Response;
 use crate::route::Query;
@@ -195,7 +195,7 @@ pub(crate) fn write_owner(out: &mut Writer, element: &'static str, user: &str) {
     });
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Lists a page of objects, using markers for pagination.
     pub(super) async fn list_objects(&self, request: Request) -> S3Result<Response> {
         let parameters = ListParams::v1(&request.query)?;
@@ -209,12 +209,12 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn list(&self, request: &Request, parameters: ListParams) -> S3Result<Response> {
-        let ctx = self.ctx(request);
+        let ctx = self.shared.ctx(request);
         let address = request.bucket_address()?;
         let page = match parameters.request(address.clone()) {
-            Some(list) => self.client.list_keys(&ctx, list).await?,
+            Some(list) => self.shared.client.list_keys(&ctx, list).await?,
             None => {
-                self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
+                self.shared.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
                 om::KeyList::default()
             }
         };

@@ -11,7 +11,7 @@ use super::version::{put_upload_version, upload_version};
 use super::{Request, checksum_type, page, write_checksum};
 use crate::body::Algorithm;
 use crate::error::S3Result;
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::object_meta::{STANDARD, STORAGE_CLASS, storage_class_of};
 use crate::response::Response;
 use crate::time::iso_8601;
@@ -24,10 +24,10 @@ fn write_checksum_kind(out: &mut Writer, sum: Option<&om::Checksum>) {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Lists a page of a multipart upload's parts.
     pub(super) async fn list_parts(&self, request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let upload = request.upload_id()?;
         let limit = page::limit(&request.query, "max-parts")?;
         let marker = request.query.number("part-number-marker")?.unwrap_or(0);
@@ -40,8 +40,8 @@ impl<B: Backend> Gateway<B> {
             after_part: if limit == 0 { PART_NUMBER_MAX } else { marker.min(PART_NUMBER_MAX) },
             limit: limit.max(1),
         };
-        let page = self.client.list_parts(&object.ctx, list).await?;
-        let bucket = self.bucket(&request, &object.bucket).await?;
+        let page = self.shared.client.list_parts(&object.ctx, list).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
         let is_bucket_owned = page.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
         let owner = if is_bucket_owned { &bucket.owner } else { &page.owner };
         let next = page.parts.last().map_or(marker, |part| part.part);
@@ -89,10 +89,10 @@ impl<B: Backend> Gateway<B> {
         let key_marker = get("key-marker")?;
         // S3 ignores `upload-id-marker` unless `key-marker` is also set.
         let upload_marker = if key_marker.is_empty() { "" } else { get("upload-id-marker")? };
-        let ctx = self.ctx(&request);
+        let ctx = self.shared.ctx(&request);
         let address = request.bucket_address()?;
         let page = if limit == 0 {
-            self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
+            self.shared.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
             om::UploadList::default()
         } else {
             let list = om::ListUploads {
@@ -103,12 +103,12 @@ impl<B: Backend> Gateway<B> {
                 upload_marker: upload_marker.to_owned(),
                 limit,
             };
-            self.client.list_uploads(&ctx, list).await?
+            self.shared.client.list_uploads(&ctx, list).await?
         };
         let name = |text: &str| page::format_name(text.as_bytes(), url_encode).into_owned();
         let (next_key, next_upload) = next_markers(&page);
         let bucket_name = request.bucket()?.as_str();
-        let bucket = self.bucket(&request, bucket_name).await?;
+        let bucket = self.shared.bucket(&request, bucket_name).await?;
         let has_acls = bucket.rules().ownership.acls_enabled();
         Ok(Response::xml(document("ListMultipartUploadsResult", |out| {
             out.text("Bucket", bucket_name);

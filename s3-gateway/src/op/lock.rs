@@ -11,7 +11,7 @@ use super::authorize::Admission;
 use super::backend::Backend;
 use super::version::version_of;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::MetadataService;
 use crate::object_meta::{GOVERNANCE_BYPASS, lock_mode, lock_mode_name, set_lock_headers};
 use crate::response::Response;
 use crate::time::{iso_8601, parse_iso_8601};
@@ -56,11 +56,11 @@ pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> MetadataService<B> {
     /// Returns a bucket's object lock configuration, including the default retention of new objects.
     pub(super) async fn get_object_lock_configuration(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
+        let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
         let lock = bucket.lock.ok_or(S3Code::ObjectLockConfigurationNotFoundError)?;
         Ok(Response::xml(document("ObjectLockConfiguration", |out| {
             out.value("ObjectLockEnabled", "Enabled");
@@ -81,10 +81,10 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets a bucket's object lock configuration. This also enables object lock on a versioned bucket.
     pub(super) async fn put_object_lock_configuration(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, DOCUMENT_MAX).await?;
         let lock = Some(parse_configuration(&bytes)?);
         let update = om::UpdateBucket { address: Some(request.bucket_address()?), lock, ..Default::default() };
-        self.client.update_bucket(&self.ctx(&request), update).await?;
+        self.shared.client.update_bucket(&self.shared.ctx(&request), update).await?;
         Ok(Response::ok())
     }
 
@@ -95,9 +95,9 @@ impl<B: Backend> Gateway<B> {
         let lock = info.meta.and_then(|meta| meta.lock);
         if lock.is_none() {
             // The user is authorized for the object, so it may also learn whether the bucket has object lock.
-            let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
+            let ctx = request.call_context(Admission::ByS3Rules, self.shared.timeout());
             let bucket = om::InfoBucket { address: Some(request.bucket_address()?) };
-            if self.client.info_bucket(&ctx, bucket).await?.lock.is_none() {
+            if self.shared.client.info_bucket(&ctx, bucket).await?.lock.is_none() {
                 return Err(S3Error::new(S3Code::InvalidRequest, "bucket is missing object lock configuration"));
             }
         }
@@ -106,8 +106,8 @@ impl<B: Backend> Gateway<B> {
 
     async fn set_lock(&self, mut request: Request, retention: bool, lock: om::Lock) -> S3Result<Response> {
         set_lock_headers(&mut request.headers, &lock);
-        self.authorize_after_body(&mut request).await?;
-        let object = self.target_object(&request)?;
+        self.access.authorize_after_body(&mut request).await?;
+        let object = self.shared.target_object(&request)?;
         let version = version_of(&request.query)?;
         let set = om::SetLock {
             bucket: Some(object.address()),
@@ -117,7 +117,7 @@ impl<B: Backend> Gateway<B> {
             retention,
             bypass_governance: requests_governance_bypass(&request),
         };
-        match self.client.set_lock(&object.ctx, set).await {
+        match self.shared.client.set_lock(&object.ctx, set).await {
             Ok(_) => Ok(Response::ok()),
             Err(error) => Err(self.metadata_update_error(&object, version, error).await),
         }
@@ -135,15 +135,17 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets an object's retention. An empty document removes the retention.
     pub(super) async fn put_object_retention(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "Retention")?;
         root.allow_only(&["Mode", "RetainUntilDate"])?;
         let mode = root
             .get("Mode")?
             .map(|name| lock_mode(name).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE")));
+        // A time without a zone is in UTC.
+        let parse_time = |text: &str| parse_iso_8601(text).or_else(|| parse_iso_8601(&format!("{text}Z")));
         let until = root
             .get("RetainUntilDate")?
-            .map(|text| parse_iso_8601(text.trim()).ok_or_else(|| malformed("RetainUntilDate is not a valid date")));
+            .map(|text| parse_time(text.trim()).ok_or_else(|| malformed("RetainUntilDate is not a valid date")));
         let lock = match (mode.transpose()?, until.transpose()?) {
             (Some(mode), Some(until_ms)) => om::Lock { mode, until_ms, held: None },
             (None, None) => om::Lock::default(),
@@ -161,7 +163,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets or clears an object's legal hold.
     pub(super) async fn put_object_legal_hold(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "LegalHold")?;
         root.allow_only(&["Status"])?;
         let held = match root.require("Status")? {
@@ -243,9 +245,11 @@ mod tests {
                 .await
                 .assert_status(404, "NoSuchObjectLockConfiguration");
         }
-        fixture.send(request("PUT", "retention", retention("GOVERNANCE", YEAR_2140))).await.ok();
-        let response = fixture.send(request("GET", "retention", String::new())).await.ok();
-        assert_eq!(response.text("Retention", "RetainUntilDate"), YEAR_2140);
+        for until in ["2140-01-01T00:00:00", YEAR_2140] {
+            fixture.send(request("PUT", "retention", retention("GOVERNANCE", until))).await.ok();
+            let response = fixture.send(request("GET", "retention", String::new())).await.ok();
+            assert_eq!(response.text("Retention", "RetainUntilDate"), YEAR_2140);
+        }
         fixture.send(hold("ON")).await.ok();
         fixture.send(hold("on")).await.assert_status(400, "MalformedXML");
         assert_eq!(

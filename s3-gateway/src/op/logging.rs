@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
@@ -21,7 +21,7 @@ use super::{Admission, ObjectRef, Request};
 use crate::access_log::Batch;
 use crate::body::{Algorithm, Hasher};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::LogService;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
@@ -70,10 +70,10 @@ pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>>
     Ok(Some(om::Logging { bucket, prefix, partition, simple_prefix }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> LogService<B> {
     /// Returns a bucket's logging configuration.
     pub(super) async fn get_bucket_logging(&self, request: Request) -> S3Result<Response> {
-        let logging: Option<om::Logging> = self.get_setting(&request, SettingKind::Logging).await?;
+        let logging: Option<om::Logging> = self.shared.get_setting(&request, SettingKind::Logging).await?;
         Ok(Response::xml(document(ROOT, |out| {
             let Some(logging) = &logging else { return };
             out.element("LoggingEnabled", |out| {
@@ -93,20 +93,24 @@ impl<B: Backend> Gateway<B> {
     /// Sets a bucket's logging configuration. The target bucket must have the same owner, because the logs belong to
     /// that user.
     pub(super) async fn put_bucket_logging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
         let Some(logging) = parse_configuration(&bytes)? else {
-            self.delete_setting(request, SettingKind::Logging).await?;
+            self.shared.delete_setting(request, SettingKind::Logging).await?;
             return Ok(Response::ok());
         };
         let owner_of = async |address: BucketAddress| {
-            let found = self.client.info_bucket(&self.ctx(&request), om::InfoBucket { address: Some(address) }).await;
+            let found = self
+                .shared
+                .client
+                .info_bucket(&self.shared.ctx(&request), om::InfoBucket { address: Some(address) })
+                .await;
             found.map(|info| info.owner)
         };
         let target = BucketAddress { volume: request.volume().to_string(), bucket: logging.bucket.clone() };
         let source_owner = owner_of(request.bucket_address()?).await?;
-        let source = self.bucket(&request, request.bucket()?.as_str()).await?;
+        let source = self.shared.bucket(&request, request.bucket()?.as_str()).await?;
         if owner_of(target).await.is_ok_and(|owner| source.owner_name(&owner) == source.owner_name(&source_owner)) {
-            self.put_setting(&request, SettingKind::Logging, &logging).await?;
+            self.shared.put_setting(&request, SettingKind::Logging, &logging).await?;
             return Ok(Response::ok());
         }
         let message = "the target bucket for logging does not exist, or is not owned by the owner of this bucket";
@@ -117,6 +121,7 @@ impl<B: Backend> Gateway<B> {
     pub(crate) async fn deliver_logs(self: Arc<Self>, shutdown: CancellationToken) {
         let mut ticks = tokio::time::interval_at(Instant::now() + DELIVERY_INTERVAL, DELIVERY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let task = self.shared.config.tasks.add("delivery of access logs", &self.shared.env.clock);
         loop {
             let (is_shutting_down, include_failed) = tokio::select! {
                 () = shutdown.cancelled() => (true, true),
@@ -124,7 +129,9 @@ impl<B: Backend> Gateway<B> {
                 _ = ticks.tick() => (false, true),
             };
             let batches = stream::iter(self.access_log.take(include_failed));
-            batches.for_each_concurrent(DELIVERIES_MAX, |batch| self.deliver_or_requeue(batch)).await;
+            // The failure of one bucket's log is a problem of its own in the status.
+            task.step(batches.for_each_concurrent(DELIVERIES_MAX, |batch| self.deliver_or_requeue(batch)).map(Ok))
+                .await;
             if is_shutting_down {
                 return;
             }
@@ -139,7 +146,7 @@ impl<B: Backend> Gateway<B> {
             return;
         };
         self.report_delivery(&batch, error.to_string()).await;
-        let will_retry = self.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
+        let will_retry = self.shared.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
         let bucket = &batch.bucket;
         let to = &batch.destination.bucket;
         tracing::warn!(%error, bucket, to, will_retry, "failed to deliver an access log");
@@ -155,7 +162,7 @@ impl<B: Backend> Gateway<B> {
             cause,
         };
         let ctx = CallContext::new("access-log", None, REPORT_TIMEOUT);
-        if let Err(error) = self.client.report_access_log(&ctx, report).await {
+        if let Err(error) = self.shared.client.report_access_log(&ctx, report).await {
             tracing::warn!(%error, bucket = batch.bucket, "failed to report the state of an access log");
         }
     }
@@ -168,7 +175,12 @@ impl<B: Backend> Gateway<B> {
             destination: Some(batch.destination.clone()),
             author: Some(author.clone()),
         };
-        match self.client.check_access_log(&CallContext::new("access-log", None, self.timeout()), request).await {
+        match self
+            .shared
+            .client
+            .check_access_log(&CallContext::new("access-log", None, self.shared.timeout()), request)
+            .await
+        {
             // The last lines of a bucket include its deletion.
             Err(error) if error.code == ErrorCode::BucketNotFound && is_owner => Ok(()),
             checked => Ok(checked.map(drop)?),
@@ -177,13 +189,13 @@ impl<B: Backend> Gateway<B> {
 
     async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
         let user = batch.author.as_ref().map_or(&batch.owner, |author| &author.user);
-        let ctx = CallContext::new("access-log", Some(user.as_str().into()), self.timeout());
+        let ctx = CallContext::new("access-log", Some(user.as_str().into()), self.shared.timeout());
         let ctx = ctx.with_protocol(ozone_common::telemetry::Protocol::S3, false).authorized();
-        let key = batch.key(self.env.clock.now_ms(), &self.config.region, self.env.rng.next_u64());
+        let key = batch.key(self.shared.env.clock.now_ms(), &self.shared.config.region, self.shared.env.rng.next_u64());
         let (volume, bucket) = (batch.volume.clone(), batch.destination.bucket.clone());
         let object = ObjectRef { ctx, admission: Admission::ByS3Rules, volume, bucket, key };
-        let fetch = |revision| self.fetch_bucket(&object.ctx, &object.volume, &object.bucket, revision);
-        let bucket = self.buckets.get(&object.volume, &object.bucket, fetch).await?;
+        let fetch = |revision| self.shared.fetch_bucket(&object.ctx, &object.volume, &object.bucket, revision);
+        let bucket = self.shared.bucket_cache.get(&object.volume, &object.bucket, fetch).await?;
         // A tenant's admin controls the buckets of any name in the tenant, but not that user's buckets outside it.
         let is_foreign = *batch.volume != *S3_VOLUME
             && bucket.source.as_ref().is_some_and(|source| source.volume != *batch.volume)
@@ -206,14 +218,14 @@ impl<B: Backend> Gateway<B> {
             ..Default::default()
         };
         let length = text.len() as u64;
-        let _reservation = self.reserve_write(length).await?;
-        let lock = self.new_object_key(user, &HeaderMap::new(), &bucket).await?;
-        let (mut writer, salt) = self.open_writer(&object.ctx, &bucket, Some(length), lock.as_ref())?;
+        let _reservation = self.shared.reserve_write(length).await?;
+        let lock = self.objects.new_object_key(user, &HeaderMap::new(), &bucket).await?;
+        let (mut writer, salt) = self.objects.open_writer(&object.ctx, &bucket, Some(length), lock.as_ref())?;
         writer.write(text).await?;
         let written = writer.finish(&object.ctx).await?;
         let overhead = written.length - length;
         meta.encryption = lock.map(|lock| om::Encryption { salt, overhead, ..lock.encryption });
-        self.commit(&object, &bucket, written, meta, None, Origin::Put).await?;
+        self.objects.commit(&object, &bucket, written, meta, None, Origin::Put).await?;
         Ok(())
     }
 }
@@ -235,12 +247,12 @@ mod tests {
         let target = "<TargetBucket>bucket</TargetBucket><TargetPrefix>l/</TargetPrefix>";
         let logging = format!("<{ROOT}><LoggingEnabled>{target}</LoggingEnabled></{ROOT}>");
         assert_eq!(client.round_trip(&call("PUT", "/bucket?logging").body(logging).bytes()).await.status, 200);
-        server.gateway.access_log.take(true);
+        server.gateway.logs.access_log.take(true);
         let source = BucketAddress { volume: "acme".into(), bucket: "data".into() };
         server.backend.state.lock().buckets.get_mut("bucket").unwrap().info.source = Some(source);
-        server.gateway.buckets.invalidate("s3v", "bucket");
+        server.gateway.shared.bucket_cache.invalidate("s3v", "bucket");
         assert_eq!(client.round_trip(&call("PUT", "/bucket/k").body("x").bytes()).await.status, 200);
-        let batch = server.gateway.access_log.take(true).pop().unwrap();
+        let batch = server.gateway.logs.access_log.take(true).pop().unwrap();
         assert_eq!((&*batch.volume, &*batch.bucket), ("acme", "data"));
         server.stop().await;
     }
@@ -294,9 +306,9 @@ mod tests {
             duration_ms: 2,
             headers: &headers,
         };
-        gateway.access_log.record(&line, &om::Logging { bucket: "logs".into(), ..om::Logging::default() });
-        let batch = gateway.access_log.take(true).pop().unwrap();
-        gateway.deliver_batch(&batch).await.unwrap();
+        gateway.logs.access_log.record(&line, &om::Logging { bucket: "logs".into(), ..om::Logging::default() });
+        let batch = gateway.logs.access_log.take(true).pop().unwrap();
+        gateway.logs.deliver_batch(&batch).await.unwrap();
         let key = fixture.backend.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
         let log = fixture.send(call("GET", format!("/logs/{}", String::from_utf8_lossy(&key)))).await.ok();
         assert_eq!((&log.body[..], log.header("content-type")), (batch.text.as_bytes(), Some("text/plain")));
@@ -313,17 +325,17 @@ mod tests {
             (author, None, true),
         ] {
             fixture.backend.state.lock().fail_authorize = refusal;
-            gateway.access_log.record(&LogEntry { author: Some(&author), ..line }, &batch.destination);
-            let outcome = gateway.deliver_batch(&gateway.access_log.take(true).pop().unwrap()).await;
+            gateway.logs.access_log.record(&LogEntry { author: Some(&author), ..line }, &batch.destination);
+            let outcome = gateway.logs.deliver_batch(&gateway.logs.access_log.take(true).pop().unwrap()).await;
             assert_eq!(outcome.is_ok(), is_written, "{author:?}");
         }
 
         // The OM learns of each failure, and of the success that ends them.
         let full = ozone_common::Error::new(ErrorCode::QuotaExceeded, "the quota is full");
-        gateway.access_log.record(&line, &batch.destination);
+        gateway.logs.access_log.record(&line, &batch.destination);
         for failure in [Some(full), None] {
             fixture.backend.state.lock().fail_commit = failure;
-            gateway.deliver_or_requeue(gateway.access_log.take(true).pop().unwrap()).await;
+            gateway.logs.deliver_or_requeue(gateway.logs.access_log.take(true).pop().unwrap()).await;
         }
         let reports = fixture.backend.state.lock().log_reports.clone();
         assert!(matches!(&reports[..], [failed, ended] if failed.cause.contains("is full") && ended.cause.is_empty()));
@@ -333,11 +345,11 @@ mod tests {
         fixture.send(call("PUT", "/logs").tenant("acme")).await.ok();
         let mut from_tenant = batch;
         from_tenant.volume = "acme".into();
-        gateway.deliver_batch(&from_tenant).await.unwrap();
+        gateway.logs.deliver_batch(&from_tenant).await.unwrap();
         let outside = BucketAddress { volume: "s3v".into(), bucket: "logs".into() };
         fixture.backend.state.lock().buckets.get_mut("acme/logs").unwrap().info.source = Some(outside);
-        gateway.buckets.invalidate("acme", "logs");
-        assert!(gateway.deliver_batch(&from_tenant).await.is_err());
+        gateway.shared.bucket_cache.invalidate("acme", "logs");
+        assert!(gateway.logs.deliver_batch(&from_tenant).await.is_err());
 
         fixture.send(document("")).await.ok();
         assert!(fixture.send(call("GET", "/bucket?logging")).await.ok().texts(ROOT, "TargetBucket").is_empty());

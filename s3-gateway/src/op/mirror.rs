@@ -25,7 +25,7 @@ use super::{Backend, Bucket, Request, replica};
 use crate::body::Body;
 use crate::encryption::{EncryptionKey, EncryptionMode};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::SiteService;
 use crate::response::Response;
 
 /// LIMIT: bytes in the message.
@@ -70,7 +70,7 @@ fn respond(mut reply: om::MirrorReply) -> Response {
     replica::announce(Response::ok(), true).bytes(reply.encode_to_vec().into())
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> SiteService<B> {
     pub(super) async fn apply_mirror(&self, mut request: Request) -> S3Result<Response> {
         if request.identity.user().is_empty() || request.identity.session().is_some() {
             return Err(S3Error::new(S3Code::AccessDenied, "another site needs an access key"));
@@ -82,7 +82,7 @@ impl<B: Backend> Gateway<B> {
             claimed.split('-').next().and_then(|text| text.parse().ok()).filter(|length| *length <= MESSAGE_MAX);
         let length = length.ok_or_else(invalid)?;
         let mut rest = Bytes::new();
-        let reservation = self.memory.reserve(length as u64).await?;
+        let reservation = self.shared.memory.reserve(length as u64).await?;
         let message = read_exactly(&mut request.body, &mut rest, length).await?;
         if describe_step(&message) != claimed {
             return Err(S3Code::BadDigest.into());
@@ -92,11 +92,11 @@ impl<B: Backend> Gateway<B> {
         if address.volume.is_empty() && !address.is_cluster() {
             address.volume = request.volume().to_string();
         }
-        let ctx = self.ctx_with(&request, self.authorize_step(&request, &address).await);
+        let ctx = self.shared.ctx_with(&request, self.access.authorize_step(&request, &address).await);
         let mut _hold = None;
         let bucket = Some(address);
         let describe = om::ApplyMirror { bucket: bucket.clone(), ..Default::default() };
-        let mut reply = self.client.apply_mirror(&ctx, describe).await?;
+        let mut reply = self.shared.client.apply_mirror(&ctx, describe).await?;
         let om::ApplyMirror { attempt, step, .. } = om::ApplyMirror::decode(message).map_err(|_| invalid())?;
         let mut apply = om::ApplyMirror { bucket, attempt, step, ..Default::default() };
         // A transfer waits for memory of its own.
@@ -108,7 +108,7 @@ impl<B: Backend> Gateway<B> {
         let address = apply.bucket.clone().unwrap_or_default();
         if let Some(Step::Read(object) | Step::Hash(om::ObjectRange { object: Some(object), .. })) = &apply.step {
             let bucket = self.bucket_at(&ctx, &address).await?;
-            self.authorize_copy(&mut request, &bucket, &address.volume, &object.copy)?;
+            self.access.authorize_copy(&mut request, &bucket, &address.volume, &object.copy)?;
         }
         let data = Data { body: &mut request.body, rest };
         match &apply.step {
@@ -117,7 +117,7 @@ impl<B: Backend> Gateway<B> {
                 (apply.data, _hold) = Some(self.store_file(&ctx, address, file, data).await?).unzip();
             }
             Some(Step::Upload(file)) => {
-                reply = self.client.apply_mirror(&ctx, apply.clone()).await?;
+                reply = self.shared.client.apply_mirror(&ctx, apply.clone()).await?;
                 if reply.upload.is_some() {
                     return Ok(respond(reply));
                 }
@@ -126,7 +126,8 @@ impl<B: Backend> Gateway<B> {
                 apply.data = Some(om::CommitKey { meta, ..Default::default() });
             }
             Some(Step::Part(om::MirrorPart { part, .. })) => {
-                let upload = self.client.apply_mirror(&ctx, apply.clone()).await?.upload.ok_or(S3Code::NoSuchUpload)?;
+                let upload =
+                    self.shared.client.apply_mirror(&ctx, apply.clone()).await?.upload.ok_or(S3Code::NoSuchUpload)?;
                 let stored = self.store_part(&ctx, address, *upload, part.clone().unwrap_or_default(), data).await?;
                 (apply.part_data, _hold) = Some(stored).unzip();
             }
@@ -137,7 +138,7 @@ impl<B: Backend> Gateway<B> {
                 });
             }
             Some(Step::Hash(range)) => {
-                reply = self.client.apply_mirror(&ctx, apply.clone()).await?;
+                reply = self.shared.client.apply_mirror(&ctx, apply.clone()).await?;
                 if let Some(found) = &reply.found {
                     reply.hash = Some(self.hash_range(&ctx, &address, found, range).await?);
                 }
@@ -150,12 +151,16 @@ impl<B: Backend> Gateway<B> {
             }
             Some(_) => {}
         }
-        Ok(respond(self.client.apply_mirror(&ctx.renewed(self.timeout()), apply).await?))
+        Ok(respond(self.shared.client.apply_mirror(&ctx.renewed(self.shared.timeout()), apply).await?))
     }
 
     async fn bucket_at(&self, ctx: &CallContext, address: &om::BucketAddress) -> S3Result<Arc<Bucket>> {
         let om::BucketAddress { volume, bucket } = address;
-        Ok(self.buckets.get(volume, bucket, |known| self.fetch_bucket(ctx, volume, bucket, known)).await?)
+        Ok(self
+            .shared
+            .bucket_cache
+            .get(volume, bucket, |known| self.shared.fetch_bucket(ctx, volume, bucket, known))
+            .await?)
     }
 
     /// Generates the key of a file's copy. That is encrypted if the original is, or by the bucket's default.
@@ -167,14 +172,19 @@ impl<B: Backend> Gateway<B> {
     ) -> S3Result<Option<EncryptionKey>> {
         let user = ctx.user.as_deref().unwrap_or_default();
         let mode = match file.meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
-            None => return self.new_object_key(user, &HeaderMap::new(), &*self.bucket_at(ctx, address).await?).await,
+            None => {
+                return self
+                    .objects
+                    .new_object_key(user, &HeaderMap::new(), &*self.bucket_at(ctx, address).await?)
+                    .await;
+            }
             Some(om::Encryption { kind: SSE_S3, .. }) => EncryptionMode::Cluster,
             Some(om::Encryption { kind: SSE_KMS, key, .. }) => {
                 EncryptionMode::from_algorithm("aws:kms", Some(key), None)?
             }
             Some(_) => return Err(S3Error::not_implemented("mirroring a file with SSE-C")),
         };
-        self.keyring.generate_key(user, mode).await.map(Some)
+        self.objects.keyring.generate_key(user, mode).await.map(Some)
     }
 
     async fn store_file(
@@ -205,7 +215,7 @@ impl<B: Backend> Gateway<B> {
         let settings = UploadSettings::new(upload.settings.unwrap_or_default());
         let bucket = settings.bucket_for_parts(om::BucketInfo::clone(&*self.bucket_at(ctx, &address).await?));
         let user = ctx.user.as_deref().unwrap_or_default();
-        let key = self.keyring.unwrap_key(user, settings.encryption.as_ref(), None).await?;
+        let key = self.objects.keyring.unwrap_key(user, settings.encryption.as_ref(), None).await?;
         let (written, salt) = self.store_data(ctx, &bucket, key.as_ref(), length, data).await?;
         let overhead = written.length - length;
         let (commit, hold) =
@@ -222,9 +232,9 @@ impl<B: Backend> Gateway<B> {
         length: u64,
         Data { body, mut rest }: Data<'_>,
     ) -> S3Result<(Written, Bytes)> {
-        self.client.await_placement(ctx, bucket, Some(length)).await?;
-        let mut flow = self.memory.flow(length.min(self.write_window())).await?;
-        let (mut writer, salt) = self.open_writer(ctx, bucket, Some(length), key)?;
+        self.shared.client.await_placement(ctx, bucket, Some(length)).await?;
+        let mut flow = self.shared.memory.flow(length.min(self.shared.write_window())).await?;
+        let (mut writer, salt) = self.objects.open_writer(ctx, bucket, Some(length), key)?;
         let mut left = length;
         let mut crc = 0;
         body.allow_any_rate();
@@ -243,6 +253,6 @@ impl<B: Backend> Gateway<B> {
         if read_exactly(body, &mut rest, 4).await?[..] != crc.to_be_bytes() {
             return Err(S3Code::BadDigest.into());
         }
-        Ok((writer.finish(&ctx.renewed(self.timeout())).await?, salt))
+        Ok((writer.finish(&ctx.renewed(self.shared.timeout())).await?, salt))
     }
 }

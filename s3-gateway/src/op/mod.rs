@@ -68,6 +68,7 @@ mod rename;
 mod replica;
 mod restore;
 mod settings;
+mod shared;
 mod site_rules;
 #[cfg(test)]
 mod slow_copy_test;
@@ -84,9 +85,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use ozone_client::CallContext;
-use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_common::Error;
 use ozone_common::name::{BucketName, KeyName};
@@ -109,7 +109,6 @@ use crate::access;
 use crate::auth::VerifiedIdentity;
 use crate::body::{Algorithm, Body};
 use crate::connection::Peer;
-use crate::encryption::has_customer_key;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -249,155 +248,6 @@ impl ObjectRef {
     }
 }
 
-impl<B: Backend> Gateway<B> {
-    /// Returns the timeout for an operation, which excludes the transfer of its body.
-    pub(crate) fn timeout(&self) -> Duration {
-        self.config.request_timeout.duration()
-    }
-
-    fn ctx(&self, request: &Request) -> CallContext {
-        self.ctx_with(request, request.admission)
-    }
-
-    /// Returns the context for calls under `admission`. It names the client, for the audit log and bucket
-    /// notifications.
-    fn ctx_with(&self, request: &Request, admission: Admission) -> CallContext {
-        request.call_context(admission, self.timeout()).with_origin(request.peer.client, self.request_ids.gateway_id())
-    }
-
-    /// Like [`Self::ctx`], with the caller's session. The OM needs that to tell whose a bucket's rules are.
-    fn ctx_with_session(&self, request: &Request) -> CallContext {
-        request.add_session(self.ctx(request))
-    }
-
-    /// Returns a reference to the request's target object.
-    fn target_object(&self, request: &Request) -> S3Result<ObjectRef> {
-        let bucket = request.bucket()?.as_str().to_owned();
-        let key = request.key()?.to_shared();
-        let volume = request.volume().clone();
-        Ok(ObjectRef { ctx: self.ctx(request), admission: request.admission, volume, bucket, key })
-    }
-
-    /// Returns a reference to an object other than the request's target, such as a copy source. Access to the object is
-    /// authorized when it is looked up.
-    fn other_object(&self, request: &Request, bucket: &str, key: Bytes) -> ObjectRef {
-        let ctx = request.call_context(Admission::None, self.timeout());
-        let volume = request.volume().clone();
-        ObjectRef { ctx, admission: Admission::None, volume, bucket: bucket.to_owned(), key }
-    }
-
-    /// Returns a bucket and its settings from the cache. The result may be up to one second old.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, or an error from the call to the OM.
-    async fn bucket(&self, request: &Request, name: &str) -> S3Result<Arc<Bucket>> {
-        let ctx = request.call_context(Admission::None, self.timeout());
-        let volume = request.volume();
-        let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
-        Ok(match request.identity.user().is_empty() {
-            true => self.buckets.get_anonymous(volume, name, fetch).await?,
-            false => self.buckets.get(volume, name, fetch).await?,
-        })
-    }
-
-    /// Returns the request's bucket, bypassing the cache.
-    ///
-    /// # Errors
-    /// `AccessDenied` if the request is for the bucket itself, and the OM does not let the caller read its settings.
-    async fn fresh_bucket(&self, request: &Request) -> S3Result<Arc<Bucket>> {
-        // The gateway looks up buckets in its own name, so the lookup alone would reveal the settings to any user.
-        // The volume's ACL applies even if the S3 rules allow the request.
-        if !matches!(request.target, Target::Object(..)) {
-            let get = om::GetSetting { address: Some(request.bucket_address()?), kind: SettingKind::Acl as i32 };
-            self.client.get_setting(&self.ctx(request), get).await?;
-        }
-        let name = request.bucket()?.as_str();
-        self.buckets.invalidate(request.volume(), name);
-        self.bucket(request, name).await
-    }
-
-    async fn fetch_bucket(
-        &self,
-        ctx: &CallContext,
-        volume: &str,
-        bucket: &str,
-        known_settings: u64,
-    ) -> Result<om::BucketFound, Error> {
-        let address = BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() };
-        self.client.lookup_bucket(ctx, om::LookupBucket { address: Some(address), known_settings }).await
-    }
-
-    /// Rejects an SSE-C key that an eavesdropper could have read (S3 User Guide, "Using server-side encryption with
-    /// customer-provided keys"). Loopback clients are exempt, because their traffic does not leave the host.
-    fn require_tls_for_customer_keys(&self, request: &Request) -> S3Result<()> {
-        let Peer { client, secure, .. } = request.peer;
-        if secure || self.config.plain_customer_keys || client.to_canonical().is_loopback() {
-            return Ok(());
-        }
-        match has_customer_key(&request.headers) {
-            true => Err(S3Error::new(
-                S3Code::InvalidRequest,
-                "requests with an SSE-C key must be made over a secure connection",
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// Rejects a request if a bucket's owner is not the owner that the client expects (S3 User Guide, "Verifying bucket
-    /// ownership").
-    async fn check_expected_owners(&self, request: &Request) -> S3Result<()> {
-        let check = async |bucket: &str, expected: &HeaderValue| match self.bucket(request, bucket).await? {
-            found if str::from_utf8(expected.as_bytes()).is_ok_and(|user| found.is_owned_by(user)) => Ok(()),
-            _ => Err(S3Error::from(S3Code::AccessDenied)),
-        };
-        if request.op != Op::CreateBucket
-            && let Some(expected) = request.headers.get("x-amz-expected-bucket-owner")
-            && let Ok(bucket) = request.bucket()
-        {
-            check(bucket.as_str(), expected).await?;
-        }
-        if let Some(expected) = request.headers.get("x-amz-source-expected-bucket-owner")
-            && matches!(request.op, Op::CopyObject | Op::UploadPartCopy)
-        {
-            check(&copy::CopySource::from_header(&request.headers, copy::COPY_SOURCE)?.bucket, expected).await?;
-        }
-        Ok(())
-    }
-
-    /// Reads a request body of at most `max` bytes, and returns it with its memory reservation. Create call contexts
-    /// after this, so that a slow client does not use up their deadlines.
-    ///
-    /// # Errors
-    /// `SlowDown` if no memory is available, or an error from [`Body::collect`].
-    async fn read_document(&self, request: &mut Request, max: usize) -> S3Result<(Bytes, Reservation)> {
-        let bytes = request.body.length().unwrap_or(u64::MAX).min(max as u64);
-        let reservation = self.memory.reserve(bytes).await?;
-        Ok((request.body.collect(max).await?, reservation))
-    }
-
-    /// Reserves the buffer memory for a write of `length` bytes.
-    async fn reserve_write(&self, length: u64) -> S3Result<Reservation> {
-        Ok(self.memory.reserve(length.min(self.write_window())).await?)
-    }
-
-    /// Reserves the read and write buffers of a copy in one step. Two copies that each held only one of them could
-    /// deadlock.
-    async fn reserve_copy(&self, length: u64) -> S3Result<Reservation> {
-        Ok(self.memory.reserve(length.min(self.read_window()) + length.min(self.write_window())).await?)
-    }
-
-    pub(crate) fn read_window(&self) -> u64 {
-        let tuning = &self.config.client;
-        tuning.read_size.get().saturating_mul(tuning.prefetch as u64)
-    }
-
-    /// Returns the buffer size of a write: in-flight chunks for two blocks, plus two batches that are being hashed.
-    fn write_window(&self) -> u64 {
-        const CHUNKS: u64 = 8;
-        self.config.client.chunk_size.get().saturating_mul(CHUNKS)
-    }
-}
-
 /// Formats a checksum for headers and documents. A composite checksum has the number of parts as a suffix.
 fn checksum_text(checksum: &om::Checksum) -> String {
     let mut text = STANDARD.encode(&checksum.value);
@@ -450,94 +300,96 @@ async fn dispatch<B: Backend>(
     mut request: Request,
     form_volume: &mut Option<Arc<str>>,
 ) -> S3Result<Response> {
-    gateway.admit_request(&request).await?;
-    gateway.require_tls_for_customer_keys(&request)?;
+    gateway.access.admit_request(&request).await?;
+    gateway.shared.require_tls_for_customer_keys(&request)?;
     if request.headers.contains_key(ozone_s3::replica::VOLUME) {
-        Box::pin(gateway.admit_source(&mut request)).await?;
+        Box::pin(gateway.access.admit_source(&mut request)).await?;
     }
-    gateway.check_expected_owners(&request).await?;
-    gateway.authorize(&mut request).await?;
+    gateway.shared.check_expected_owners(&request).await?;
+    gateway.access.authorize(&mut request).await?;
     if replica::is_requested(&request) {
-        Box::pin(gateway.authorize_replica_write(&mut request)).await?;
+        Box::pin(gateway.access.authorize_replica_write(&mut request)).await?;
     }
     if request.headers.contains_key(ozone_s3::replica::OTHER_SITE) {
-        Box::pin(gateway.authorize_other_site(&mut request)).await?;
+        Box::pin(gateway.access.authorize_other_site(&mut request)).await?;
     }
     match request.op {
-        Op::GetObject => gateway.get_object(request).await,
-        Op::HeadObject => gateway.head_object(request).await,
-        Op::PutObject => gateway.put_object(request, Origin::Put).await,
-        Op::PostObject => boxed(|| gateway.post_object(request, form_volume)).await,
-        Op::DeleteObject => gateway.delete_object(request).await,
-        Op::DeleteObjects => boxed(|| gateway.delete_objects(request)).await,
-        Op::CopyObject => boxed(|| gateway.clone().copy_object(request)).await,
-        Op::RenameObject => boxed(|| gateway.rename_object(request)).await,
-        Op::ListObjects => boxed(|| gateway.list_objects(request)).await,
-        Op::ListObjectsV2 => boxed(|| gateway.list_objects_v2(request)).await,
-        Op::ListObjectVersions => boxed(|| gateway.list_object_versions(request)).await,
-        Op::GetObjectAttributes => boxed(|| gateway.get_object_attributes(request)).await,
-        Op::CreateMultipartUpload => boxed(|| gateway.create_multipart_upload(request)).await,
-        Op::UploadPart => boxed(|| gateway.upload_part(request)).await,
-        Op::UploadPartCopy => boxed(|| gateway.clone().upload_part_copy(request)).await,
-        Op::CompleteMultipartUpload => boxed(|| gateway.complete_multipart_upload(request)).await,
-        Op::AbortMultipartUpload => boxed(|| gateway.abort_multipart_upload(request)).await,
-        Op::ListParts => boxed(|| gateway.list_parts(request)).await,
-        Op::ListMultipartUploads => boxed(|| gateway.list_multipart_uploads(request)).await,
-        Op::ListBuckets => boxed(|| gateway.list_buckets(request)).await,
-        Op::CreateBucket => boxed(|| gateway.create_bucket(request)).await,
-        Op::HeadBucket => boxed(|| gateway.head_bucket(request)).await,
-        Op::DeleteBucket => boxed(|| gateway.delete_bucket(request)).await,
-        Op::GetBucketLocation => boxed(|| gateway.get_bucket_location(request)).await,
-        Op::GetBucketVersioning => boxed(|| gateway.get_bucket_versioning(request)).await,
-        Op::PutBucketVersioning => boxed(|| gateway.put_bucket_versioning(request)).await,
-        Op::GetBucketEncryption => boxed(|| gateway.get_bucket_encryption(request)).await,
-        Op::PutBucketEncryption => boxed(|| gateway.put_bucket_encryption(request)).await,
-        Op::DeleteBucketEncryption => boxed(|| gateway.delete_setting(request, SettingKind::Encryption)).await,
-        Op::GetBucketCors => boxed(|| gateway.get_bucket_cors(request)).await,
-        Op::PutBucketCors => boxed(|| gateway.put_bucket_cors(request)).await,
-        Op::DeleteBucketCors => boxed(|| gateway.delete_setting(request, SettingKind::Cors)).await,
-        Op::GetBucketLifecycleConfiguration => boxed(|| gateway.get_bucket_lifecycle(request)).await,
-        Op::PutBucketLifecycleConfiguration => boxed(|| gateway.put_bucket_lifecycle(request)).await,
-        Op::DeleteBucketLifecycle => boxed(|| gateway.delete_setting(request, SettingKind::Lifecycle)).await,
-        Op::GetBucketLogging => boxed(|| gateway.get_bucket_logging(request)).await,
-        Op::PutBucketLogging => boxed(|| gateway.put_bucket_logging(request)).await,
-        Op::GetBucketWebsite => boxed(|| gateway.get_bucket_website(request)).await,
-        Op::PutBucketWebsite => boxed(|| gateway.put_bucket_website(request)).await,
-        Op::DeleteBucketWebsite => boxed(|| gateway.delete_setting(request, SettingKind::Website)).await,
-        Op::GetBucketAcl => boxed(|| gateway.get_bucket_acl(request)).await,
-        Op::PutBucketAcl => boxed(|| gateway.put_bucket_acl(request)).await,
-        Op::GetBucketPolicy => boxed(|| gateway.get_bucket_policy(request)).await,
-        Op::PutBucketPolicy => boxed(|| gateway.put_bucket_policy(request)).await,
-        Op::DeleteBucketPolicy => boxed(|| gateway.delete_setting(request, SettingKind::Policy)).await,
-        Op::GetBucketPolicyStatus => boxed(|| gateway.get_bucket_policy_status(request)).await,
-        Op::GetPublicAccessBlock => boxed(|| gateway.get_public_access_block(request)).await,
-        Op::PutPublicAccessBlock => boxed(|| gateway.put_public_access_block(request)).await,
-        Op::DeletePublicAccessBlock => boxed(|| gateway.delete_public_access_block(request)).await,
-        Op::GetBucketOwnershipControls => boxed(|| gateway.get_bucket_ownership_controls(request)).await,
-        Op::PutBucketOwnershipControls => boxed(|| gateway.put_bucket_ownership_controls(request)).await,
-        Op::DeleteBucketOwnershipControls => boxed(|| gateway.delete_bucket_ownership_controls(request)).await,
-        Op::GetBucketReplication => boxed(|| gateway.get_bucket_replication(request)).await,
-        Op::PutBucketReplication => boxed(|| gateway.put_bucket_replication(request)).await,
-        Op::DeleteBucketReplication => boxed(|| gateway.delete_setting(request, SettingKind::SiteRules)).await,
-        Op::ApplyMirror => boxed(|| gateway.apply_mirror(request)).await,
-        Op::GetBucketRequestPayment | Op::GetBucketAccelerateConfiguration => {
-            gateway.get_unsupported_setting(request).await
+        Op::GetObject => gateway.objects.get_object(request).await,
+        Op::HeadObject => gateway.objects.head_object(request).await,
+        Op::PutObject => gateway.objects.put_object(request, Origin::Put).await,
+        Op::PostObject => boxed(|| gateway.objects.post_object(request, form_volume)).await,
+        Op::DeleteObject => gateway.objects.delete_object(request).await,
+        Op::DeleteObjects => boxed(|| gateway.objects.delete_objects(request)).await,
+        Op::CopyObject => boxed(|| gateway.objects.clone().copy_object(request)).await,
+        Op::RenameObject => boxed(|| gateway.objects.rename_object(request)).await,
+        Op::ListObjects => boxed(|| gateway.buckets.list_objects(request)).await,
+        Op::ListObjectsV2 => boxed(|| gateway.buckets.list_objects_v2(request)).await,
+        Op::ListObjectVersions => boxed(|| gateway.metadata.list_object_versions(request)).await,
+        Op::GetObjectAttributes => boxed(|| gateway.metadata.get_object_attributes(request)).await,
+        Op::CreateMultipartUpload => boxed(|| gateway.objects.create_multipart_upload(request)).await,
+        Op::UploadPart => boxed(|| gateway.objects.upload_part(request)).await,
+        Op::UploadPartCopy => boxed(|| gateway.objects.clone().upload_part_copy(request)).await,
+        Op::CompleteMultipartUpload => boxed(|| gateway.objects.complete_multipart_upload(request)).await,
+        Op::AbortMultipartUpload => boxed(|| gateway.objects.abort_multipart_upload(request)).await,
+        Op::ListParts => boxed(|| gateway.buckets.list_parts(request)).await,
+        Op::ListMultipartUploads => boxed(|| gateway.buckets.list_multipart_uploads(request)).await,
+        Op::ListBuckets => boxed(|| gateway.buckets.list_buckets(request)).await,
+        Op::CreateBucket => boxed(|| gateway.buckets.create_bucket(request)).await,
+        Op::HeadBucket => boxed(|| gateway.buckets.head_bucket(request)).await,
+        Op::DeleteBucket => boxed(|| gateway.buckets.delete_bucket(request)).await,
+        Op::GetBucketLocation => boxed(|| gateway.buckets.get_bucket_location(request)).await,
+        Op::GetBucketVersioning => boxed(|| gateway.metadata.get_bucket_versioning(request)).await,
+        Op::PutBucketVersioning => boxed(|| gateway.metadata.put_bucket_versioning(request)).await,
+        Op::GetBucketEncryption => boxed(|| gateway.buckets.get_bucket_encryption(request)).await,
+        Op::PutBucketEncryption => boxed(|| gateway.buckets.put_bucket_encryption(request)).await,
+        Op::DeleteBucketEncryption => boxed(|| gateway.shared.delete_setting(request, SettingKind::Encryption)).await,
+        Op::GetBucketCors => boxed(|| gateway.buckets.get_bucket_cors(request)).await,
+        Op::PutBucketCors => boxed(|| gateway.buckets.put_bucket_cors(request)).await,
+        Op::DeleteBucketCors => boxed(|| gateway.shared.delete_setting(request, SettingKind::Cors)).await,
+        Op::GetBucketLifecycleConfiguration => boxed(|| gateway.buckets.get_bucket_lifecycle(request)).await,
+        Op::PutBucketLifecycleConfiguration => boxed(|| gateway.buckets.put_bucket_lifecycle(request)).await,
+        Op::DeleteBucketLifecycle => boxed(|| gateway.shared.delete_setting(request, SettingKind::Lifecycle)).await,
+        Op::GetBucketLogging => boxed(|| gateway.logs.get_bucket_logging(request)).await,
+        Op::PutBucketLogging => boxed(|| gateway.logs.put_bucket_logging(request)).await,
+        Op::GetBucketWebsite => boxed(|| gateway.buckets.get_bucket_website(request)).await,
+        Op::PutBucketWebsite => boxed(|| gateway.buckets.put_bucket_website(request)).await,
+        Op::DeleteBucketWebsite => boxed(|| gateway.shared.delete_setting(request, SettingKind::Website)).await,
+        Op::GetBucketAcl => boxed(|| gateway.permissions.get_bucket_acl(request)).await,
+        Op::PutBucketAcl => boxed(|| gateway.permissions.put_bucket_acl(request)).await,
+        Op::GetBucketPolicy => boxed(|| gateway.permissions.get_bucket_policy(request)).await,
+        Op::PutBucketPolicy => boxed(|| gateway.permissions.put_bucket_policy(request)).await,
+        Op::DeleteBucketPolicy => boxed(|| gateway.shared.delete_setting(request, SettingKind::Policy)).await,
+        Op::GetBucketPolicyStatus => boxed(|| gateway.permissions.get_bucket_policy_status(request)).await,
+        Op::GetPublicAccessBlock => boxed(|| gateway.permissions.get_public_access_block(request)).await,
+        Op::PutPublicAccessBlock => boxed(|| gateway.permissions.put_public_access_block(request)).await,
+        Op::DeletePublicAccessBlock => boxed(|| gateway.permissions.delete_public_access_block(request)).await,
+        Op::GetBucketOwnershipControls => boxed(|| gateway.permissions.get_bucket_ownership_controls(request)).await,
+        Op::PutBucketOwnershipControls => boxed(|| gateway.permissions.put_bucket_ownership_controls(request)).await,
+        Op::DeleteBucketOwnershipControls => {
+            boxed(|| gateway.permissions.delete_bucket_ownership_controls(request)).await
         }
-        Op::GetObjectLockConfiguration => boxed(|| gateway.get_object_lock_configuration(request)).await,
-        Op::PutObjectLockConfiguration => boxed(|| gateway.put_object_lock_configuration(request)).await,
-        Op::GetObjectRetention => boxed(|| gateway.get_object_retention(request)).await,
-        Op::PutObjectRetention => boxed(|| gateway.put_object_retention(request)).await,
-        Op::GetObjectLegalHold => boxed(|| gateway.get_object_legal_hold(request)).await,
-        Op::PutObjectLegalHold => boxed(|| gateway.put_object_legal_hold(request)).await,
-        Op::GetBucketNotificationConfiguration => boxed(|| gateway.get_bucket_notification(request)).await,
-        Op::PutBucketNotificationConfiguration => boxed(|| gateway.put_bucket_notification(request)).await,
-        Op::GetObjectAcl => boxed(|| gateway.get_object_acl(request)).await,
-        Op::PutObjectAcl => boxed(|| gateway.put_object_acl(request)).await,
-        Op::GetObjectTagging => boxed(|| gateway.get_object_tagging(request)).await,
-        Op::PutObjectTagging => boxed(|| gateway.put_object_tagging(request)).await,
-        Op::DeleteObjectTagging => boxed(|| gateway.delete_object_tagging(request)).await,
-        Op::GetBucketTagging => boxed(|| gateway.get_bucket_tagging(request)).await,
-        Op::PutBucketTagging => boxed(|| gateway.put_bucket_tagging(request)).await,
-        Op::DeleteBucketTagging => boxed(|| gateway.delete_bucket_tagging(request)).await,
+        Op::GetBucketReplication => boxed(|| gateway.buckets.get_bucket_replication(request)).await,
+        Op::PutBucketReplication => boxed(|| gateway.buckets.put_bucket_replication(request)).await,
+        Op::DeleteBucketReplication => boxed(|| gateway.shared.delete_setting(request, SettingKind::SiteRules)).await,
+        Op::ApplyMirror => boxed(|| gateway.sites.apply_mirror(request)).await,
+        Op::GetBucketRequestPayment | Op::GetBucketAccelerateConfiguration => {
+            gateway.shared.get_unsupported_setting(request).await
+        }
+        Op::GetObjectLockConfiguration => boxed(|| gateway.metadata.get_object_lock_configuration(request)).await,
+        Op::PutObjectLockConfiguration => boxed(|| gateway.metadata.put_object_lock_configuration(request)).await,
+        Op::GetObjectRetention => boxed(|| gateway.metadata.get_object_retention(request)).await,
+        Op::PutObjectRetention => boxed(|| gateway.metadata.put_object_retention(request)).await,
+        Op::GetObjectLegalHold => boxed(|| gateway.metadata.get_object_legal_hold(request)).await,
+        Op::PutObjectLegalHold => boxed(|| gateway.metadata.put_object_legal_hold(request)).await,
+        Op::GetBucketNotificationConfiguration => boxed(|| gateway.buckets.get_bucket_notification(request)).await,
+        Op::PutBucketNotificationConfiguration => boxed(|| gateway.buckets.put_bucket_notification(request)).await,
+        Op::GetObjectAcl => boxed(|| gateway.permissions.get_object_acl(request)).await,
+        Op::PutObjectAcl => boxed(|| gateway.permissions.put_object_acl(request)).await,
+        Op::GetObjectTagging => boxed(|| gateway.metadata.get_object_tagging(request)).await,
+        Op::PutObjectTagging => boxed(|| gateway.metadata.put_object_tagging(request)).await,
+        Op::DeleteObjectTagging => boxed(|| gateway.metadata.delete_object_tagging(request)).await,
+        Op::GetBucketTagging => boxed(|| gateway.metadata.get_bucket_tagging(request)).await,
+        Op::PutBucketTagging => boxed(|| gateway.metadata.put_bucket_tagging(request)).await,
+        Op::DeleteBucketTagging => boxed(|| gateway.metadata.delete_bucket_tagging(request)).await,
     }
 }

@@ -25,7 +25,7 @@ use super::{ObjectRef, Request, checksum_type, write_checksum};
 use crate::body::{Algorithm, Checksum};
 use crate::encryption::{customer_key_for_part, put_encryption_headers, put_new_encryption_headers};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta;
 use crate::response::Response;
 use crate::time::iso_8601;
@@ -160,21 +160,22 @@ fn object_size(headers: &HeaderMap) -> S3Result<Option<u64>> {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Starts a multipart upload.
     pub(super) async fn create_multipart_upload(&self, request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let requested = requested_kind(&request.headers)?;
         let mut meta = object_meta::from_headers(&request.headers)?;
         meta.checksum = Some(requested.unwrap_or(ChecksumKind::DEFAULT).to_om());
-        let bucket = self.bucket(&request, &object.bucket).await?;
-        self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
+        self.permissions.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
         meta.encryption =
             self.new_object_key(request.identity.user(), &request.headers, &bucket).await?.map(|lock| lock.encryption);
         let encryption = meta.encryption.clone();
         self.apply_storage_class(&bucket, &mut meta)?;
         let initiate = om::InitiateUpload { bucket: Some(object.address()), key: object.key.clone(), meta: Some(meta) };
-        let om::UploadInitiated { upload, initiated_ms } = self.client.initiate_upload(&object.ctx, initiate).await?;
+        let om::UploadInitiated { upload, initiated_ms } =
+            self.shared.client.initiate_upload(&object.ctx, initiate).await?;
         let mut response = Response::xml(document("InitiateMultipartUploadResult", |out| {
             out.text("Bucket", &object.bucket);
             out.bytes("Key", &object.key);
@@ -195,7 +196,7 @@ impl<B: Backend> Gateway<B> {
     /// before any data of a part is read.
     async fn upload_settings(&self, object: &ObjectRef, upload: &str) -> Result<UploadSettings, Error> {
         let request = UploadSettings::request(object.address(), object.key.clone(), upload.to_owned());
-        Ok(UploadSettings::new(self.client.list_parts(&object.ctx, request).await?))
+        Ok(UploadSettings::new(self.shared.client.list_parts(&object.ctx, request).await?))
     }
 
     async fn commit_part(
@@ -208,18 +209,18 @@ impl<B: Backend> Gateway<B> {
         let (part, _hold) = written.into_part(digests.describe_part(part));
         // The gateway has encrypted the data itself, so the writer knows neither value.
         let part = om::CommitPart { salt, overhead, ..part };
-        let committed = self.client.commit_part(&object.ctx.renewed(self.timeout()), part).await;
+        let committed = self.shared.client.commit_part(&object.ctx.renewed(self.shared.timeout()), part).await;
         finish_upload(upload, committed.map_err(S3Error::from))
     }
 
     async fn bucket_for_parts(&self, object: &ObjectRef, settings: &UploadSettings) -> S3Result<om::BucketInfo> {
         let request = om::InfoBucket { address: Some(object.address()) };
-        Ok(settings.bucket_for_parts(self.client.info_bucket(&object.ctx, request).await?))
+        Ok(settings.bucket_for_parts(self.shared.client.info_bucket(&object.ctx, request).await?))
     }
 
     /// Stores the request body as a part.
     pub(super) async fn upload_part(&self, mut request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let part = planned_part(&request, &object)?;
         let settings = self.upload_settings(&object, &part.upload).await?;
         let kind = settings.kind;
@@ -255,7 +256,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Copies an object, or a range of it, into a part.
     pub(super) async fn upload_part_copy(self: Arc<Self>, request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let part = planned_part(&request, &object)?;
         let range = match object::strict_text(&request.headers, "x-amz-copy-source-range")? {
             None => None,
@@ -307,8 +308,8 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn complete_multipart_upload(&self, mut request: Request) -> S3Result<Response> {
         let upload = request.upload_id()?;
         let mut conditions = object::put_conditions(&request.headers)?;
-        let (list, _reservation) = self.read_document(&mut request, COMPLETE_MAX).await?;
-        let object = self.target_object(&request)?;
+        let (list, _reservation) = self.shared.read_document(&mut request, COMPLETE_MAX).await?;
+        let object = self.shared.target_object(&request)?;
         // Parsing 10,000 parts takes milliseconds, which is too long for a runtime thread.
         let list_to_parse = list.clone();
         let parsed = spawn_blocking(move || parse_parts(&list_to_parse)).await;
@@ -338,7 +339,7 @@ impl<B: Backend> Gateway<B> {
         };
         let etag = super::replica::add_to(&mut conditions, &request).unwrap_or_else(|| ETag::from_parts(&parts));
         let location = self.object_url(&request)?;
-        let bucket = self.bucket(&request, &object.bucket).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
         let complete = om::CompleteUpload {
             bucket: Some(object.address()),
             key: object.key.clone(),
@@ -348,8 +349,8 @@ impl<B: Backend> Gateway<B> {
             expected_length: size.unwrap_or(0),
             conditions,
         };
-        let ctx = object.ctx.renewed(self.timeout());
-        let committed = match self.client.complete_upload(&ctx, complete.clone()).await {
+        let ctx = object.ctx.renewed(self.shared.timeout());
+        let committed = match self.shared.client.complete_upload(&ctx, complete.clone()).await {
             Ok(committed) => committed,
             Err(error) => {
                 let error = S3Error::from_conditional_write(error);
@@ -382,7 +383,7 @@ impl<B: Backend> Gateway<B> {
             only_range: true,
             ..Default::default()
         };
-        match self.client.lookup_key(&object.ctx.renewed(self.timeout()), request).await {
+        match self.shared.client.lookup_key(&object.ctx.renewed(self.shared.timeout()), request).await {
             Ok(found) => found.info,
             Err(error) => {
                 // The upload is complete, so omitting the checksum from the response is not a failure.
@@ -394,13 +395,13 @@ impl<B: Backend> Gateway<B> {
 
     /// Aborts a multipart upload.
     pub(super) async fn abort_multipart_upload(&self, request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let upload = request.upload_id()?;
-        let bucket = self.bucket(&request, &object.bucket).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
         let mut response = Response::no_content();
         put_upload_version(&mut response.headers, &bucket, &upload);
         let abort = om::AbortUpload { bucket: Some(object.address()), key: object.key.clone(), upload };
-        self.client.abort_upload(&object.ctx, abort).await?;
+        self.shared.client.abort_upload(&object.ctx, abort).await?;
         Ok(response)
     }
 }

@@ -9,7 +9,7 @@ use ozone_common::env::Rng;
 use super::Request;
 use super::backend::Backend;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
@@ -118,20 +118,21 @@ fn configuration_response(notification: &om::Notification) -> Response {
     }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Returns a bucket's notification configuration.
     pub(super) async fn get_bucket_notification(&self, request: Request) -> S3Result<Response> {
-        let notification: Option<om::Notification> = self.get_setting(&request, SettingKind::Notification).await?;
+        let notification: Option<om::Notification> =
+            self.shared.get_setting(&request, SettingKind::Notification).await?;
         Ok(configuration_response(&notification.unwrap_or_default()))
     }
 
     /// Replaces a bucket's notification configuration. An empty document disables notifications.
     pub(super) async fn put_bucket_notification(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        let notification = parse_configuration(&bytes, &*self.env.rng)?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let notification = parse_configuration(&bytes, &*self.shared.env.rng)?;
         match notification.rules.is_empty() {
-            true => drop(self.delete_setting(request, SettingKind::Notification).await?),
-            false => self.put_setting(&request, SettingKind::Notification, &notification).await?,
+            true => drop(self.shared.delete_setting(request, SettingKind::Notification).await?),
+            false => self.shared.put_setting(&request, SettingKind::Notification, &notification).await?,
         }
         Ok(Response::ok())
     }

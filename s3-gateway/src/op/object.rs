@@ -15,7 +15,7 @@ use super::{ObjectRef, Request, checksum_text, checksum_type};
 use crate::body::Algorithm;
 use crate::condition::{ConditionResult, ReadConditions, UnsupportedCondition, write_conditions};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta;
 use crate::response::Response;
 use crate::route::{bucket_of_host, percent_encode};
@@ -203,12 +203,12 @@ pub(super) fn put_object_headers<'q>(
     object_meta::to_headers(info.meta.as_ref(), overrides, out)
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Returns the URL of the request's object, in the addressing style that the request used.
     pub(super) fn object_url(&self, request: &Request) -> S3Result<String> {
         let host = text(&request.headers, header::HOST).unwrap_or_default();
         let mut url = format!("{}://{host}/", request.peer.scheme()).into_bytes();
-        if bucket_of_host(host.as_bytes(), &self.config.domains).is_none() {
+        if bucket_of_host(host.as_bytes(), &self.shared.config.domains).is_none() {
             url.extend_from_slice(request.bucket()?.as_str().as_bytes());
             url.push(b'/');
         }
@@ -230,7 +230,7 @@ impl<B: Backend> Gateway<B> {
         conditions: Option<om::Conditions>,
         origin: Origin,
     ) -> S3Result<om::KeyCommitted> {
-        let ctx = object.ctx.renewed(self.timeout());
+        let ctx = object.ctx.renewed(self.shared.timeout());
         let (request, _hold) = written.into_commit(om::CommitKey {
             bucket: Some(object.address()),
             key: object.key.clone(),
@@ -241,7 +241,7 @@ impl<B: Backend> Gateway<B> {
         });
         // Only the commit of an inline value is ever retried.
         let retry_request = request.is_inline.then(|| request.clone());
-        let commit_error = match self.client.commit_key(&ctx, request).await {
+        let commit_error = match self.shared.client.commit_key(&ctx, request).await {
             Ok(committed) => return Ok(committed),
             Err(error) => error,
         };
@@ -249,16 +249,16 @@ impl<B: Backend> Gateway<B> {
         let stale =
             matches!(commit_error.code, ErrorCode::BucketNotFound | ErrorCode::BucketChanged | ErrorCode::TooLarge);
         if stale {
-            self.buckets.invalidate(&object.volume, &object.bucket);
+            self.shared.bucket_cache.invalidate(&object.volume, &object.bucket);
         }
         match (commit_error.code, retry_request) {
             (ErrorCode::TooLarge, Some(mut request)) => {
                 // The bucket no longer accepts inline values of this size, so write the value to a block.
                 let bucket = om::BucketInfo { inline_max: 0, ..bucket.clone() };
-                let mut writer = self.client.writer(&ctx, &bucket, None)?;
+                let mut writer = self.shared.client.writer(&ctx, &bucket, None)?;
                 writer.write(std::mem::take(&mut request.inline)).await?;
                 let (request, _hold) = writer.finish(&ctx).await?.into_commit(request);
-                self.client.commit_key(&ctx, request).await.map_err(S3Error::from_conditional_write)
+                self.shared.client.commit_key(&ctx, request).await.map_err(S3Error::from_conditional_write)
             }
             _ => Err(S3Error::from_conditional_write(commit_error)),
         }

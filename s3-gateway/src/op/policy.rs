@@ -11,7 +11,7 @@ use super::Request;
 use super::backend::Backend;
 use crate::access::{ownership_setting, public_access_block_setting};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::PermissionService;
 use crate::response::Response;
 use crate::xml::{document, parse};
 
@@ -27,19 +27,19 @@ fn parse_bool(text: Option<&str>) -> S3Result<bool> {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> PermissionService<B> {
     /// Changes an access setting of the request's bucket. The change takes effect immediately on this gateway, and
     /// within a second on all others.
     pub(super) async fn put_access_setting(&self, request: &Request, setting: om::Setting) -> S3Result<()> {
-        self.change_setting(request, setting.kind(), setting.document).await
+        self.shared.change_setting(request, setting.kind(), setting.document).await
     }
 
     /// Replaces a bucket's policy.
     pub(super) async fn put_bucket_policy(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, POLICY_LENGTH_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, POLICY_LENGTH_MAX).await?;
         let malformed = |message: String| S3Error::new(S3Code::MalformedPolicy, message);
         let text = ozone_common::text::decode(&bytes).map_err(|error| malformed(format!("invalid policy: {error}")))?;
-        let bucket = self.fresh_bucket(&request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
         let policy = Policy::parse_bucket_policy(&text, &bucket.name).and_then(Policy::validate_new);
         let policy = policy.map_err(|error| malformed(error.to_string()))?;
         if policy.is_public() && bucket.rules().public_access_block.block_policy {
@@ -48,14 +48,14 @@ impl<B: Backend> Gateway<B> {
                 "the bucket's BlockPublicPolicy setting forbids public policies",
             ));
         }
-        self.change_setting(&request, SettingKind::Policy, Some(text.into())).await?;
+        self.shared.change_setting(&request, SettingKind::Policy, Some(text.into())).await?;
         Ok(Response::no_content())
     }
 
     /// Returns a bucket's policy as it was submitted, without a byte-order mark.
     pub(super) async fn get_bucket_policy(&self, request: Request) -> S3Result<Response> {
         let get = om::GetSetting { address: Some(request.bucket_address()?), kind: SettingKind::Policy as i32 };
-        match self.client.get_setting(&self.ctx(&request), get).await?.document {
+        match self.shared.client.get_setting(&self.shared.ctx(&request), get).await?.document {
             Some(text) => {
                 let mut response = Response::ok().bytes(text);
                 response.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -67,14 +67,14 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns whether a bucket is public.
     pub(super) async fn get_bucket_policy_status(&self, request: Request) -> S3Result<Response> {
-        let bucket = self.fresh_bucket(&request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
         let is_public = bucket.rules().is_public() || bucket.has_public_native_acl;
         Ok(Response::xml(document("PolicyStatus", |out| out.value("IsPublic", is_public))))
     }
 
     /// Replaces a bucket's public access block.
     pub(super) async fn put_public_access_block(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "PublicAccessBlockConfiguration")?;
         let block = PublicAccessBlock {
             block_acls: parse_bool(root.get("BlockPublicAcls")?)?,
@@ -88,7 +88,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns a bucket's public access block.
     pub(super) async fn get_public_access_block(&self, request: Request) -> S3Result<Response> {
-        let block = self.fresh_bucket(&request).await?.settings.access.public_access_block;
+        let block = self.shared.fresh_bucket(&request).await?.settings.access.public_access_block;
         let block = block.ok_or(S3Code::NoSuchPublicAccessBlockConfiguration)?;
         Ok(Response::xml(document("PublicAccessBlockConfiguration", |out| {
             out.value("BlockPublicAcls", block.block_acls);
@@ -107,7 +107,7 @@ impl<B: Backend> Gateway<B> {
     /// Sets a bucket's ownership controls. ACLs can be disabled only if the bucket's ACL is private, because its
     /// grantees would otherwise lose access without anyone noticing.
     pub(super) async fn put_bucket_ownership_controls(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "OwnershipControls")?;
         let mut rules = root.all("Rule");
         let (Some(rule), None) = (rules.next(), rules.next()) else {
@@ -119,7 +119,7 @@ impl<B: Backend> Gateway<B> {
                 "ObjectOwnership must be BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter",
             )
         })?;
-        let bucket = self.fresh_bucket(&request).await?;
+        let bucket = self.shared.fresh_bucket(&request).await?;
         let grants_to_others = |acl: &Acl| !acl.is_private(&bucket.owner);
         if ownership == Ownership::BucketOwnerEnforced && bucket.rules().acl.is_some_and(grants_to_others) {
             let message = "the bucket's ACL grants access to other users; make it private before disabling ACLs";
@@ -131,7 +131,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns a bucket's ownership controls, if it has any.
     pub(super) async fn get_bucket_ownership_controls(&self, request: Request) -> S3Result<Response> {
-        let ownership = self.fresh_bucket(&request).await?.settings.access.ownership;
+        let ownership = self.shared.fresh_bucket(&request).await?.settings.access.ownership;
         let ownership = ownership.ok_or(S3Code::OwnershipControlsNotFoundError)?;
         Ok(Response::xml(document("OwnershipControls", |out| {
             out.element("Rule", |out| out.value("ObjectOwnership", ownership.name()));

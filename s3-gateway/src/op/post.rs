@@ -16,7 +16,7 @@ use crate::access::Extras;
 use crate::auth::{AuthMethod, ClaimedKey};
 use crate::body::{Body, BodyClaims, Form, boundary};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::response::Response;
 use crate::route::{Op, Target, check_headers, key_name, percent_encode};
 use crate::xml::plain_document;
@@ -87,7 +87,7 @@ fn headers_from_form(form: &Form, post: &HeaderMap) -> S3Result<HeaderMap> {
     Ok(headers)
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Creates an object from an HTML form upload.
     pub(super) async fn post_object(&self, request: Request, volume: &mut Option<Arc<str>>) -> S3Result<Response> {
         if request.identity.auth_method() != AuthMethod::Anonymous {
@@ -105,7 +105,7 @@ impl<B: Backend> Gateway<B> {
         let Target::Bucket(bucket) = target else { return Err(S3Code::MethodNotAllowed.into()) };
         let mut form = Form::read(body, &boundary).await?;
         let claimed = ClaimedKey::find(form.fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-        *volume = self.authenticator.claimed_volume(claimed).await;
+        *volume = self.access.authenticator.claimed_volume(claimed).await;
         let missing = || S3Error::invalid_argument("key", b"", "the form has no `key` field");
         // The policy is checked against the expanded fields and the actual bucket.
         form.expand_filename()?;
@@ -120,14 +120,15 @@ impl<B: Backend> Gateway<B> {
             None => form.fields.push(("bucket".to_owned(), bucket.as_str().to_owned())),
         }
         let client = Client { address: Some(peer.client), connection: Some(&connection) };
-        let authenticated = self.authenticator.authenticate_form(&form.fields, client, self.env.clock.now_ms()).await?;
+        let authenticated =
+            self.access.authenticator.authenticate_form(&form.fields, client, self.shared.env.clock.now_ms()).await?;
         // Other fields may claim another credential than the one that signed.
         *volume = Some(authenticated.identity.account().volume.clone());
         let success = SuccessAction::from_form(&form);
         let headers = headers_from_form(&form, &headers)?;
         let mut claims = BodyClaims::unsigned(&headers, true)?;
         claims.length_range = authenticated.length_range;
-        let body_timeout = self.config.body_timeout.duration();
+        let body_timeout = self.shared.config.body_timeout.duration();
         let mut put = Request {
             identity: authenticated.identity,
             id,
@@ -135,16 +136,16 @@ impl<B: Backend> Gateway<B> {
             target: Target::Object(bucket.clone(), name),
             query,
             headers,
-            body: Body::from_form(form.file, claims, body_timeout, self.md5.clone()),
+            body: Body::from_form(form.file, claims, body_timeout, self.shared.md5.clone()),
             peer,
             connection,
             extras: Extras::default(),
             admission: Admission::None,
         };
-        self.admit_request(&put).await?;
-        self.require_tls_for_customer_keys(&put)?;
-        self.check_expected_owners(&put).await?;
-        self.authorize(&mut put).await?;
+        self.access.admit_request(&put).await?;
+        self.shared.require_tls_for_customer_keys(&put)?;
+        self.shared.check_expected_owners(&put).await?;
+        self.access.authorize(&mut put).await?;
         let location = self.object_url(&put)?;
         let put_response = self.put_object(put, Origin::Form).await?;
         let etag = text(&put_response.headers, header::ETAG).unwrap_or_default();

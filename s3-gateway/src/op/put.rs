@@ -23,7 +23,7 @@ use crate::encryption::{
     EncryptingWriter, EncryptionKey, EncryptionMode, put_new_encryption_headers, requested_bucket_key, stored_length,
 };
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::object_meta;
 use crate::response::Response;
 
@@ -85,7 +85,7 @@ impl Source for Body {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Returns the key with which `user` encrypts a new object, or `None` if the object is not to be encrypted.
     ///
     /// # Errors
@@ -114,10 +114,10 @@ impl<B: Backend> Gateway<B> {
         lock: Option<&EncryptionKey>,
     ) -> S3Result<(EncryptingWriter<B::Writer>, Bytes)> {
         let Some(lock) = lock else {
-            return Ok((EncryptingWriter::new(self.client.writer(ctx, bucket, length)?, None), Bytes::new()));
+            return Ok((EncryptingWriter::new(self.shared.client.writer(ctx, bucket, length)?, None), Bytes::new()));
         };
         let salt = self.keyring.generate_salt();
-        let writer = self.client.writer(ctx, bucket, length.map(stored_length))?;
+        let writer = self.shared.client.writer(ctx, bucket, length.map(stored_length))?;
         Ok((EncryptingWriter::new(writer, Some(lock.encryptor(&salt))), salt))
     }
 
@@ -143,11 +143,11 @@ impl<B: Backend> Gateway<B> {
         if let Some(length) = announced.filter(|length| *length > PUT_LENGTH_MAX) {
             return Err(too_large(length));
         }
-        let mut upload = self.uploads.begin(&self.client, &object.ctx, commit, announced).await?;
+        let mut upload = self.uploads.begin(&self.shared.client, &object.ctx, commit, announced).await?;
         // ORDER: wait before reserving memory, so that a write that is waiting for datanodes holds no memory.
-        self.client.await_placement(&object.ctx, bucket, announced).await?;
-        let mut flow = self.memory.flow(announced.unwrap_or(u64::MAX).min(self.write_window())).await?;
-        flow.set_throttle(self.throttle(object));
+        self.shared.client.await_placement(&object.ctx, bucket, announced).await?;
+        let mut flow = self.shared.memory.flow(announced.unwrap_or(u64::MAX).min(self.shared.write_window())).await?;
+        flow.set_throttle(self.access.throttle(object));
         body.enable_digests(algorithm);
         body.allow_any_rate();
         let (mut writer, salt) = self.open_writer(&object.ctx, bucket, announced, lock)?;
@@ -156,14 +156,14 @@ impl<B: Backend> Gateway<B> {
         let length = upload.receive(&mut flow, body, &mut writer).await?;
         let computed = body.digests().unwrap_or_default();
         let digests = computed.to_store()?;
-        let written = writer.finish(&object.ctx.renewed(self.timeout())).await?;
+        let written = writer.finish(&object.ctx.renewed(self.shared.timeout())).await?;
         let overhead = written.length - prefix_length - length;
         Ok(StoredBody { upload, written, digests, client_checksum: computed.declared, salt, overhead, length })
     }
 
     /// Creates or overwrites an object, or appends to it.
     pub(super) async fn put_object(&self, mut request: Request, origin: Origin) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let offset = append::offset(&request.headers)?;
         if let Some(offset) = offset
             && let Some(found) = self.find_append_target(&request, &object, offset).await?
@@ -176,8 +176,8 @@ impl<B: Backend> Gateway<B> {
             // A concurrent request may create the object first.
             conditions.get_or_insert_default().if_absent = true;
         }
-        let bucket = self.bucket(&request, &object.bucket).await?;
-        self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
+        self.permissions.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
         let source_etag = super::replica::add_to(&mut conditions, &request);
         // A replica write carries the lock itself, because it may have expired.
         meta.lock.take_if(|_| request.extras.replica.is_some());

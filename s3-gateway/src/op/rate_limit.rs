@@ -4,10 +4,10 @@ use ozone_rpc::rate_limit::Throttle;
 
 use super::{Backend, ObjectRef, Request};
 use crate::error::S3Result;
-use crate::gateway::Gateway;
+use crate::gateway::AccessService;
 use crate::route::Op;
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> AccessService<B> {
     /// Counts a request against the limits of its user and bucket. A transfer also waits for its turn.
     ///
     /// # Errors

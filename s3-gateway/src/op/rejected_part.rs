@@ -12,10 +12,10 @@ use tokio::task::spawn_blocking;
 use super::ObjectRef;
 use super::backend::Backend;
 use crate::error::{S3Code, S3Error};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::xml::parse;
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Adds the number and the ETag of the rejected part to `error`. `list` is the body that `request` was parsed from.
     pub(super) async fn name_rejected_part(
         &self,
@@ -48,7 +48,7 @@ impl<B: Backend> Gateway<B> {
                 after_part: parts.last_key_value().map_or(0, |(number, _)| *number),
                 limit: LIST_LIMIT_MAX,
             };
-            let page = self.client.list_parts(&object.ctx.renewed(self.timeout()), request).await?;
+            let page = self.shared.client.list_parts(&object.ctx.renewed(self.shared.timeout()), request).await?;
             parts.extend(page.parts.into_iter().map(|part| (part.part, part)));
             if !page.truncated {
                 return Ok(parts);

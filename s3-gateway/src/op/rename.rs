@@ -12,15 +12,15 @@ use super::error_details::name_missing;
 use super::object::{put_conditions, strict_text};
 use crate::condition::write_conditions;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::ObjectService;
 use crate::response::Response;
 
 const SOURCE: &str = "x-amz-rename-source";
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> ObjectService<B> {
     /// Atomically renames an object within its bucket. Replaces any existing object at the destination key.
     pub(super) async fn rename_object(&self, mut request: Request) -> S3Result<Response> {
-        let object = self.target_object(&request)?;
+        let object = self.shared.target_object(&request)?;
         let headers = &request.headers;
         let source = CopySource::from_header(headers, SOURCE)?;
         if source.bucket != object.bucket || !source.version.is_empty() {
@@ -36,12 +36,13 @@ impl<B: Backend> Gateway<B> {
         let if_from = write_conditions(condition("if-match")?, condition("if-none-match")?)
             .map_err(|_| S3Error::not_implemented(format_args!("the header {SOURCE}-if-none-match")))?;
         // A rename effectively reads and deletes the source, so it needs both permissions in addition to the write.
-        let mut from = self.other_object(&request, &object.bucket, source.key.clone());
-        let found = self.lookup_authorized(&request, Action::GetObject, &mut from, om::LookupKey::default()).await;
+        let mut from = self.shared.other_object(&request, &object.bucket, source.key.clone());
+        let found =
+            self.access.lookup_authorized(&request, Action::GetObject, &mut from, om::LookupKey::default()).await;
         found.map_err(|error| name_missing(error, &source.bucket, &source.key, b""))?;
-        let bucket = self.bucket(&request, &object.bucket).await?;
+        let bucket = self.shared.bucket(&request, &object.bucket).await?;
         request.admission = request.admission.and(from.admission);
-        self.authorize_also(&mut request, &bucket, Action::DeleteObject, &source.key)?;
+        self.access.authorize_also(&mut request, &bucket, Action::DeleteObject, &source.key)?;
         let rename = om::RenameKey {
             bucket: Some(object.address()),
             from: source.key,
@@ -52,7 +53,7 @@ impl<B: Backend> Gateway<B> {
             if_to: put_conditions(&request.headers)?,
             call: 0,
         };
-        let renamed = self.client.rename_key(&self.ctx(&request), rename).await;
+        let renamed = self.shared.client.rename_key(&self.shared.ctx(&request), rename).await;
         renamed.map_err(S3Error::from_conditional_write)?;
         Ok(Response::ok())
     }

@@ -11,7 +11,7 @@ use super::authorize::{Admission, access_denied};
 use super::object::strict_text;
 use super::{Backend, Bucket, Request, append};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::AccessService;
 use crate::object_meta::{parse_lock, set_lock_headers};
 use crate::response::Response;
 use crate::route::Op;
@@ -52,7 +52,7 @@ pub(super) fn may_skip_policy(request: &Request, bucket: &Bucket, action: Action
         && request.op != Op::PutObjectLegalHold
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> AccessService<B> {
     /// Moves a request of another site to the volume that it names, which only admins and the bucket's writer may do.
     pub(super) async fn admit_source(&self, request: &mut Request) -> S3Result<()> {
         let is_read = matches!(
@@ -77,7 +77,7 @@ impl<B: Backend> Gateway<B> {
             request.identity =
                 Some(request.identity.in_volume(volume.as_str())).filter(|_| has_key).ok_or_else(denied)?;
         }
-        let bucket = self.bucket(request, request.bucket()?.as_str()).await;
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await;
         let is_writer =
             |bucket: &Bucket| bucket.site.is_some_and(|role| role.receives()) && bucket.site_writer == *user;
         request.extras.is_site_writer = has_key && bucket.as_deref().is_ok_and(is_writer);
@@ -98,7 +98,7 @@ impl<B: Backend> Gateway<B> {
             Op::DeleteObject if !is_conditional => Action::ReplicateDelete,
             _ => return Err(S3Error::not_implemented(format_args!("the header {VERSION_ID} on this request"))),
         };
-        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
         let key = request.key()?.clone();
         if !bucket.takes_replicas {
             return Err(S3Error::not_implemented(format_args!("a replica write before the upgrade is finalized")));

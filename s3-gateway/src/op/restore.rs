@@ -20,7 +20,7 @@ use ring::digest;
 
 use super::{Backend, ObjectReader, ObjectWriter};
 use crate::error::{S3Code, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::SiteService;
 use crate::response::{ByteStream, Payload};
 
 /// A stream whose chunks can be split at the ends of parts and segments.
@@ -55,7 +55,7 @@ impl<S: Stream<Item = S3Result<Bytes>>> Source<'_, S> {
     }
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> SiteService<B> {
     /// Returns the plaintext of a range of an object that has been looked up.
     pub(crate) async fn read_found(
         &self,
@@ -64,8 +64,8 @@ impl<B: Backend> Gateway<B> {
         found: &om::KeyFound,
         range: Range<u64>,
     ) -> Result<Payload, Error> {
-        let flow = self.memory.flow((range.end - range.start).min(self.read_window())).await?;
-        let mut reader = self.client.reader(&ctx.renewed(self.timeout()), address, found, range)?;
+        let flow = self.shared.memory.flow((range.end - range.start).min(self.shared.read_window())).await?;
+        let mut reader = self.shared.client.reader(&ctx.renewed(self.shared.timeout()), address, found, range)?;
         reader.set_window(flow.window());
         Ok(match reader.next().await? {
             Some(first) => Payload::Streaming { first, rest: Box::new(reader), flow: Box::new(flow) },
@@ -76,7 +76,7 @@ impl<B: Backend> Gateway<B> {
     /// Runs the step `read`.
     pub(crate) async fn read_copy(&self, ctx: &CallContext, step: om::ApplyMirror) -> Result<Payload, Error> {
         let address = step.bucket.clone().unwrap_or_default();
-        let found = self.client.apply_mirror(ctx, step).await?.found.unwrap_or_default();
+        let found = self.shared.client.apply_mirror(ctx, step).await?.found.unwrap_or_default();
         self.read_found(ctx, &address, &found, 0..found.info.as_ref().map_or(0, |info| info.length)).await
     }
 
@@ -112,19 +112,19 @@ impl<B: Backend> Gateway<B> {
         step: om::ApplyMirror,
         data: impl Stream<Item = S3Result<Bytes>> + Send,
     ) -> S3Result<()> {
-        let Some(found) = self.client.apply_mirror(ctx, step.clone()).await?.found else { return Ok(()) };
+        let Some(found) = self.shared.client.apply_mirror(ctx, step.clone()).await?.found else { return Ok(()) };
         let om::KeyFound { info, segments, key_error, .. } = *found;
         key_error.map_or(Ok(()), |error| Err(Error::from(error)))?;
         let om::KeyInfo { length, generation, replication, parts, .. } = info.unwrap_or_default();
         let bucket = om::BucketInfo { address: step.bucket.clone(), replication, ..Default::default() };
-        let _flow = self.memory.flow(length.min(self.write_window())).await?;
+        let _flow = self.shared.memory.flow(length.min(self.shared.write_window())).await?;
         let mut source = Source { stream: pin!(data), rest: Bytes::new() };
         let mut segments = segments.into_iter().filter(|segment| segment.length != 0);
         let lengths = if parts.is_empty() { vec![length] } else { parts.iter().map(|part| part.length).collect() };
         let mut copies = Vec::new();
         // Each part gets its own blocks.
         for mut left in lengths.into_iter().filter(|length| *length != 0) {
-            let mut writer = self.client.writer(&ctx.renewed(self.timeout()), &bucket, None)?;
+            let mut writer = self.shared.client.writer(&ctx.renewed(self.shared.timeout()), &bucket, None)?;
             while left != 0 {
                 let segment = segments.next();
                 let key = segment.as_ref().map(|segment| FrameKey::from_bytes(&segment.key)).transpose()?;
@@ -132,14 +132,15 @@ impl<B: Backend> Gateway<B> {
                 source.copy(length, key, &mut writer).await?;
                 left -= length;
             }
-            copies.push(writer.finish(&ctx.renewed(self.timeout())).await?);
+            copies.push(writer.finish(&ctx.renewed(self.shared.timeout())).await?);
         }
         let grants: BTreeSet<u64> = copies.iter().flat_map(|copy| copy.grants.iter().copied()).collect();
         let blocks = copies.iter().flat_map(|copy| copy.blocks.iter().copied()).collect();
         let restored =
             om::RewriteKey { generation, blocks, grants: grants.into_iter().collect(), ..Default::default() };
-        self.client
-            .apply_mirror(&ctx.renewed(self.timeout()), om::ApplyMirror { restored: Some(restored), ..step })
+        self.shared
+            .client
+            .apply_mirror(&ctx.renewed(self.shared.timeout()), om::ApplyMirror { restored: Some(restored), ..step })
             .await?;
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::Request;
 use super::backend::Backend;
 use crate::access::BucketAccess;
 use crate::error::S3Result;
-use crate::gateway::Gateway;
+use crate::gateway::Shared;
 use crate::response::Response;
 use crate::route::Op;
 use crate::xml::document;
@@ -68,7 +68,7 @@ fn decode<M: Message + Default>(document: Bytes) -> Result<M, Error> {
     M::decode(document).map_err(|error| Error::internal(format!("failed to decode a bucket setting: {error}")))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> Shared<B> {
     /// Fetches a setting from the OM, bypassing the cache. Returns `None` if it is not set.
     pub(super) async fn get_setting<M: Message + Default>(
         &self,
@@ -106,7 +106,7 @@ impl<B: Backend> Gateway<B> {
         let put = om::PutSetting { address: Some(request.bucket_address()?), kind: kind as i32, document };
         let outcome = self.client.put_setting(&self.ctx_with_session(request), put).await;
         // Invalidate the cache even on an error, because the change may have been applied and only the response lost.
-        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
+        self.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());
         outcome?;
         Ok(())
     }

@@ -9,7 +9,7 @@ use ozone_s3::upload::STORAGE_CLASSES;
 use super::Request;
 use super::backend::Backend;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::BucketService;
 use crate::response::Response;
 use crate::xml::{Element, Writer, document, parse};
 
@@ -156,9 +156,9 @@ fn to_document(rules: &om::SiteRules) -> bytes::Bytes {
     })
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     pub(super) async fn get_bucket_replication(&self, request: Request) -> S3Result<Response> {
-        let rules = match self.get_setting(&request, SettingKind::SiteRules).await {
+        let rules = match self.shared.get_setting(&request, SettingKind::SiteRules).await {
             // An OM of 0.1 does not know the setting.
             Err(error) if error.code == S3Code::NotImplemented => None,
             found => found?,
@@ -167,8 +167,8 @@ impl<B: Backend> Gateway<B> {
     }
 
     pub(super) async fn put_bucket_replication(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::SiteRules, &parse_configuration(&bytes)?).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.shared.put_setting(&request, SettingKind::SiteRules, &parse_configuration(&bytes)?).await?;
         Ok(Response::ok())
     }
 }

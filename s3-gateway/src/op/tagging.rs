@@ -11,7 +11,7 @@ use super::Request;
 use super::backend::Backend;
 use super::version::{put_version, version_of};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::MetadataService;
 use crate::response::Response;
 use crate::xml::{Element, document, parse};
 
@@ -61,7 +61,7 @@ fn tagging_response(tags: HashMap<String, String>) -> Response {
     }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> MetadataService<B> {
     /// Returns an object's tags.
     pub(super) async fn get_object_tagging(&self, request: Request) -> S3Result<Response> {
         let info = self.stat(&request).await?;
@@ -72,10 +72,10 @@ impl<B: Backend> Gateway<B> {
 
     /// Replaces an object's tags.
     pub(super) async fn put_object_tagging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, TAGGING_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, TAGGING_MAX).await?;
         let tags = parse_tagging(&bytes, OBJECT_TAGS_MAX)?;
         request.extras.tags = Some(tags.clone());
-        self.authorize_after_body(&mut request).await?;
+        self.access.authorize_after_body(&mut request).await?;
         self.tag_object(&request, tags, Response::ok()).await
     }
 
@@ -90,11 +90,11 @@ impl<B: Backend> Gateway<B> {
         tags: HashMap<String, String>,
         mut response: Response,
     ) -> S3Result<Response> {
-        let object = self.target_object(request)?;
+        let object = self.shared.target_object(request)?;
         let version = version_of(&request.query)?;
         let set =
             om::SetTags { bucket: Some(object.address()), key: object.key.clone(), version: version.into(), tags };
-        let tagged = match self.client.set_tags(&object.ctx, set).await {
+        let tagged = match self.shared.client.set_tags(&object.ctx, set).await {
             Ok(tagged) => tagged,
             Err(error) => return Err(self.metadata_update_error(&object, version, error).await),
         };
@@ -105,13 +105,13 @@ impl<B: Backend> Gateway<B> {
     /// Returns a bucket's tags.
     pub(super) async fn get_bucket_tagging(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
+        let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
         if bucket.tags.is_empty() { Err(S3Code::NoSuchTagSet.into()) } else { Ok(tagging_response(bucket.tags)) }
     }
 
     /// Replaces a bucket's tags.
     pub(super) async fn put_bucket_tagging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, TAGGING_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, TAGGING_MAX).await?;
         self.tag_bucket(&request, parse_tagging(&bytes, BUCKET_TAGS_MAX)?).await
     }
 
@@ -123,7 +123,7 @@ impl<B: Backend> Gateway<B> {
     async fn tag_bucket(&self, request: &Request, tags: HashMap<String, String>) -> S3Result<Response> {
         let address = Some(request.bucket_address()?);
         let update = om::UpdateBucket { address, tags: Some(om::Tags { tags }), ..Default::default() };
-        self.client.update_bucket(&self.ctx(request), update).await?;
+        self.shared.client.update_bucket(&self.shared.ctx(request), update).await?;
         Ok(Response::new(StatusCode::NO_CONTENT))
     }
 }

@@ -10,7 +10,7 @@ use super::backend::Backend;
 use super::list::{write_object_summary, write_owner};
 use super::{ObjectRef, Request, action, page};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::MetadataService;
 use crate::response::Response;
 use crate::route::Query;
 use crate::time::{http_date, iso_8601};
@@ -95,28 +95,28 @@ pub(super) fn reject_delete_marker(found: om::KeyFound, requested_version: &str)
     })
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> MetadataService<B> {
     /// Authorizes the request's action, and returns the metadata of the object or of the version in the query.
     ///
     /// # Errors
-    /// The errors of [`Gateway::lookup_authorized`] and [`reject_delete_marker`].
+    /// The errors of [`AccessService::lookup_authorized`] and [`reject_delete_marker`].
     pub(super) async fn stat(&self, request: &Request) -> S3Result<om::KeyInfo> {
         self.stat_with_parts(request, 0, 0).await
     }
 
-    /// Like [`Gateway::stat`], but lists at least the first `part_count` parts from the number `first_part`.
+    /// Like [`MetadataService::stat`], but lists at least the first `part_count` parts from the number `first_part`.
     pub(super) async fn stat_with_parts(
         &self,
         request: &Request,
         first_part: u32,
         part_count: u32,
     ) -> S3Result<om::KeyInfo> {
-        let mut object = self.target_object(request)?;
+        let mut object = self.shared.target_object(request)?;
         let version = version_of(&request.query)?;
         let lookup =
             om::LookupKey { version: version.to_owned(), markers: true, first_part, part_count, ..Default::default() };
         let found = reject_delete_marker(
-            self.lookup_authorized(request, action(request), &mut object, lookup).await?,
+            self.access.lookup_authorized(request, action(request), &mut object, lookup).await?,
             version,
         )?;
         Ok(found.info.unwrap_or_default())
@@ -136,7 +136,7 @@ impl<B: Backend> Gateway<B> {
                 only_range: true,
                 ..Default::default()
             };
-            if let Ok(found) = self.client.lookup_key(&object.ctx, lookup).await
+            if let Ok(found) = self.shared.client.lookup_key(&object.ctx, lookup).await
                 && let Err(marker_error) = reject_delete_marker(found, version)
             {
                 return marker_error;
@@ -148,13 +148,13 @@ impl<B: Backend> Gateway<B> {
     /// Returns a bucket's versioning state.
     pub(super) async fn get_bucket_versioning(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
-        let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
+        let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
         let status = match bucket.versioning() {
             om::Versioning::Off => return Ok(Response::xml(document("VersioningConfiguration", |_| {}))),
             om::Versioning::Enabled => "Enabled",
             om::Versioning::Suspended => "Suspended",
         };
-        let mfa_delete: Option<om::Empty> = self.get_setting(&request, SettingKind::MfaDeleteDisabled).await?;
+        let mfa_delete: Option<om::Empty> = self.shared.get_setting(&request, SettingKind::MfaDeleteDisabled).await?;
         Ok(Response::xml(document("VersioningConfiguration", |out| {
             out.value("Status", status);
             if mfa_delete.is_some() {
@@ -165,7 +165,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Enables or suspends versioning of a bucket.
     pub(super) async fn put_bucket_versioning(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, VERSIONING_MAX).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, VERSIONING_MAX).await?;
         let root = parse(&bytes, "VersioningConfiguration")?;
         let mfa_delete = root.get("MfaDelete")?;
         if mfa_delete.is_some_and(|mfa| mfa.trim() != "Disabled") {
@@ -184,11 +184,11 @@ impl<B: Backend> Gateway<B> {
             versioning: Some(versioning as i32),
             ..Default::default()
         };
-        let updated = self.client.update_bucket(&self.ctx(&request), update).await;
-        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
+        let updated = self.shared.client.update_bucket(&self.shared.ctx(&request), update).await;
+        self.shared.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());
         updated?;
         if mfa_delete.is_some() {
-            self.change_setting(&request, SettingKind::MfaDeleteDisabled, Some(Bytes::new())).await?;
+            self.shared.change_setting(&request, SettingKind::MfaDeleteDisabled, Some(Bytes::new())).await?;
         }
         Ok(Response::ok())
     }
@@ -207,10 +207,10 @@ impl<B: Backend> Gateway<B> {
         }
         let limit = page::limit(query, "max-keys")?;
         let url_encode = page::url_encoded(query)?;
-        let ctx = self.ctx(&request);
+        let ctx = self.shared.ctx(&request);
         let address = request.bucket_address()?;
         let page = if limit == 0 {
-            self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
+            self.shared.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
             om::VersionList::default()
         } else {
             let list = om::ListVersions {
@@ -221,7 +221,7 @@ impl<B: Backend> Gateway<B> {
                 version_marker: version_marker.to_owned(),
                 limit,
             };
-            self.client.list_versions(&ctx, list).await?
+            self.shared.client.list_versions(&ctx, list).await?
         };
         Ok(Response::xml(document("ListVersionsResult", |out| {
             out.text("Name", request.bucket().map_or("", |bucket| bucket.as_str()));

@@ -41,7 +41,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
     pub async fn open(gateway: &'a Arc<Gateway<B>>, caller: &'a Caller, name: &str, adds_files: bool) -> Result<Self> {
         let invalid = |error: Error| ErrorKind::BadRequest.with(format_args!("invalid warehouse: {}", error.message));
         let opened = Self { gateway, caller, name: BucketName::new(name).map_err(invalid)? };
-        let bucket = gateway.bucket(&opened.request(Op::HeadBucket, "", &[], Bytes::new())?, name).await?;
+        let bucket = gateway.shared.bucket(&opened.request(Op::HeadBucket, "", &[], Bytes::new())?, name).await?;
         let mut rules = bucket.settings.lifecycle.iter().flat_map(|lifecycle| &lifecycle.rules);
         let reason = if bucket.layout != "FILE_SYSTEM_OPTIMIZED" {
             "its layout is flat; make a new one with `ozone iceberg create`"
@@ -72,7 +72,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
             },
             query: Query::parse("")?,
             headers,
-            body: Body::from_bytes(data, claims, self.gateway.md5.clone()),
+            body: Body::from_bytes(data, claims, self.gateway.shared.md5.clone()),
             peer: self.caller.peer,
             connection: Default::default(),
             extras: Default::default(),
@@ -97,8 +97,8 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
     /// Authorizes a delete that S3's own operation cannot express.
     async fn authorized_delete(&self, key: &str) -> S3Result<Request> {
         let mut request = self.request(Op::DeleteObject, key, &[], Bytes::new())?;
-        self.gateway.admit_request(&request).await?;
-        Box::pin(self.gateway.authorize(&mut request)).await.map(|()| request)
+        self.gateway.access.admit_request(&request).await?;
+        Box::pin(self.gateway.access.authorize(&mut request)).await.map(|()| request)
     }
 }
 
@@ -118,11 +118,11 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
     }
 
     fn now_ms(&self) -> i64 {
-        self.gateway.env.clock.now_ms() as i64
+        self.gateway.shared.env.clock.now_ms() as i64
     }
 
     fn random(&self) -> u128 {
-        u128::from(self.gateway.env.rng.next_u64()) << 64 | u128::from(self.gateway.env.rng.next_u64())
+        u128::from(self.gateway.shared.env.rng.next_u64()) << 64 | u128::from(self.gateway.shared.env.rng.next_u64())
     }
 
     fn reserve(&self, bytes: usize) -> Result<Reservation> {
@@ -170,7 +170,7 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
         // Without `must_exist`, the purge of a table that was just renamed would go on.
         let delete =
             om::DeleteKey { bucket, key: key.to_owned().into(), conditions, must_exist: true, ..Default::default() };
-        let deleted = self.gateway.client.delete_key(&self.gateway.ctx(&request), delete).await;
+        let deleted = self.gateway.shared.client.delete_key(&self.gateway.shared.ctx(&request), delete).await;
         Ok(deleted.map(drop).map_err(S3Error::from_conditional_write)?)
     }
 
@@ -201,22 +201,23 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
     async fn remove_directory(&self, directory: &str, to_trash: bool) -> Result<()> {
         let request = self.authorized_delete(directory).await?;
         // The gateway has decided only on the directory. For a native call, the OM applies the policies to its contents.
-        let ctx = CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.timeout())
-            .with_protocol(Protocol::Native, request.peer.secure)
-            .with_origin(request.peer.client, self.gateway.request_ids.gateway_id());
+        let ctx =
+            CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.shared.timeout())
+                .with_protocol(Protocol::Native, request.peer.secure)
+                .with_origin(request.peer.client, self.gateway.shared.request_ids.gateway_id());
         let ctx = request.add_session(ctx);
         let bucket = Some(request.bucket_address()?);
         let path = directory.to_owned().into();
         let delete =
             om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 };
-        match self.gateway.client.delete_path(&ctx, delete).await {
+        match self.gateway.shared.client.delete_path(&ctx, delete).await {
             Err(error) if error.code != ErrorCode::KeyNotFound => Err(S3Error::from(error).into()),
             _ => Ok(()),
         }
     }
 
     async fn vend(&self, paths: &[&str]) -> Result<Option<Properties>> {
-        Ok(self.caller.vend(self.gateway, self.name.as_str(), paths).await?)
+        Ok(self.caller.vend(&self.gateway.sts, self.name.as_str(), paths).await?)
     }
 }
 

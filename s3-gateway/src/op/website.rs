@@ -17,7 +17,7 @@ use crate::auth::RequestHead;
 use crate::body::Body;
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::{BucketService, Gateway};
 use crate::object_meta::REDIRECT;
 use crate::response::Response;
 use crate::route::{Op, Query, Target, percent_encode};
@@ -194,17 +194,17 @@ fn configuration_response(website: &om::Website) -> Response {
     }))
 }
 
-impl<B: Backend> Gateway<B> {
+impl<B: Backend> BucketService<B> {
     /// Returns a bucket's website configuration.
     pub(super) async fn get_bucket_website(&self, request: Request) -> S3Result<Response> {
-        let website: Option<om::Website> = self.get_setting(&request, SettingKind::Website).await?;
+        let website: Option<om::Website> = self.shared.get_setting(&request, SettingKind::Website).await?;
         website.map(|website| configuration_response(&website)).ok_or_else(|| S3Code::NoSuchWebsiteConfiguration.into())
     }
 
     /// Replaces a bucket's website configuration.
     pub(super) async fn put_bucket_website(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Website, &parse_configuration(&bytes)?).await?;
+        let (bytes, _reservation) = self.shared.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.shared.put_setting(&request, SettingKind::Website, &parse_configuration(&bytes)?).await?;
         Ok(Response::ok())
     }
 }
@@ -343,7 +343,7 @@ pub(crate) async fn serve_website<B: Backend>(
         }
         let target = Target::parse(path, Some(bucket))?;
         let (Target::Bucket(name) | Target::Object(name, _)) = &target else { return Err(S3Code::NoSuchBucket.into()) };
-        let cached_bucket = gateway.bucket_for_browser(id, S3_VOLUME, name).await?;
+        let cached_bucket = gateway.buckets.bucket_for_browser(id, S3_VOLUME, name).await?;
         let website = cached_bucket.settings.website.as_ref().ok_or(S3Code::NoSuchWebsiteConfiguration)?;
         let key = match &target {
             Target::Object(_, key) => String::from_utf8_lossy(key.as_bytes()).into_owned(),
@@ -362,7 +362,8 @@ pub(crate) async fn serve_website<B: Backend>(
                 other_hosts: &[],
                 client: Default::default(),
             };
-            let authenticated = gateway.authenticator.authenticate(head, gateway.env.clock.now_ms()).await?;
+            let authenticated =
+                gateway.access.authenticator.authenticate(head, gateway.shared.env.clock.now_ms()).await?;
             // Forward only the range, the preconditions, and the headers that policy conditions can test.
             let forwarded = PAGE_HEADERS.into_iter().filter(|_| is_requested_page);
             let forwarded = forwarded.chain([header::REFERER, header::USER_AGENT]);
@@ -374,7 +375,7 @@ pub(crate) async fn serve_website<B: Backend>(
                 target: Target::parse(&path, Some(bucket))?,
                 query,
                 headers: forwarded.collect(),
-                body: Body::empty(gateway.md5.clone())?,
+                body: Body::empty(gateway.shared.md5.clone())?,
                 peer,
                 connection: Default::default(),
                 extras: Extras { is_website: true, ..Extras::default() },

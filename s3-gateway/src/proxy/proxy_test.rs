@@ -145,7 +145,7 @@ async fn locations_and_the_access_log_describe_the_client() {
     let document = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
     let completed = relay(call("POST", &format!("/bucket/k?uploadId={upload}")).body(document)).await;
     assert!(completed.text().contains("<Location>https://s3/bucket/k</Location>"), "{}", completed.text());
-    let log = server.gateway.access_log.take(true).pop().unwrap().text;
+    let log = server.gateway.logs.access_log.take(true).pop().unwrap().text;
     assert!(log.lines().all(|line| line.contains("] 192.0.2.1 alice ") && line.contains(" s3:8443 ")), "{log}");
 
     let rule = "<RoutingRule><Redirect><HostName>new</HostName></Redirect></RoutingRule>";

@@ -23,7 +23,7 @@ use crate::route::{self, Query, Target};
 const REQUEST_ID: &str = "site";
 
 pub(super) fn store(job: &Arc<Job>) -> Arc<Store> {
-    let env = job.gateway.env.clone();
+    let env = job.gateway.shared.env.clone();
     let job = job.clone();
     Arc::new(Store::local(Box::new(move |request| respond(job.clone(), request).boxed()), env))
 }
@@ -60,7 +60,7 @@ async fn serve(Job { gateway, lease, .. }: &Job, Parts { method, uri, headers, .
         target,
         query,
         headers,
-        body: Body::empty(gateway.md5.clone())?,
+        body: Body::empty(gateway.shared.md5.clone())?,
         peer: Peer { client: Ipv4Addr::LOCALHOST.into(), secure: true, tls_version: None },
         connection: Default::default(),
         extras: Extras { is_site_worker: true, ..Extras::default() },

@@ -86,7 +86,7 @@ impl Round {
         let Job { gateway, lease, .. } = &*this.job;
         while let Some(cursor) = next {
             let read = om::ReadMirror { bucket_id: lease.bucket_id, round: Some(this.round.clone()), cursor };
-            let page = gateway.client.read_mirror(&context(gateway.timeout()), read).await?;
+            let page = gateway.shared.client.read_mirror(&context(gateway.shared.timeout()), read).await?;
             for index in this.call(Some(Step::Page(page.clone()))).await?.missing {
                 let entry = page.entries.get(index as usize).cloned();
                 let entry = entry.ok_or_else(|| Error::invalid("the mirror requests a file that the page lacks"))?;
@@ -166,7 +166,7 @@ impl Round {
     async fn look_up(&self, path: &[u8], options: om::LookupKey) -> Result<om::KeyFound, Error> {
         let key = [format!(".snapshot/{}/", self.round.snapshot).as_bytes(), path].concat().into();
         let lookup = om::LookupKey { bucket: self.job.lease.bucket.clone(), key, ..options };
-        self.job.gateway.client.lookup_key(&self.job.reader_context(), lookup).await
+        self.job.gateway.shared.client.lookup_key(&self.job.reader_context(), lookup).await
     }
 
     /// Returns the plaintext of a range of a file, followed by its CRC32C.
@@ -176,8 +176,9 @@ impl Round {
             om::LookupKey { want_data: true, only_range: true, data_offset, data_length, ..Default::default() };
         let found = self.look_up(path, options).await?;
         let address = self.job.lease.bucket.clone().unwrap_or_default();
-        let data =
-            local::chunks(self.job.gateway.read_found(&self.job.reader_context(), &address, &found, range).await?);
+        let data = local::chunks(
+            self.job.gateway.sites.read_found(&self.job.reader_context(), &address, &found, range).await?,
+        );
         let with_checksum = stream::try_unfold(Some((data, 0)), |state| async move {
             let Some((mut data, crc)) = state else { return Ok(None) };
             Ok(Some(match data.try_next().await? {

@@ -62,9 +62,9 @@ fn failure(error: &ozone_s3_copy::Error) -> Error {
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let mut links = BTreeMap::new();
     let mut jobs = BTreeMap::new();
-    let task = gateway.config.tasks.add("site replication", &gateway.env.clock);
+    let task = gateway.shared.config.tasks.add("site replication", &gateway.shared.env.clock);
     loop {
-        let leased = task.step(gateway.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {})).await;
+        let leased = task.step(gateway.shared.client.lease_sites(&context(CALL_TIMEOUT), om::LeaseSites {})).await;
         let pause = leased.as_ref().map_or(FAILURE_PAUSE, |leased| Duration::from_millis(leased.retry_after_ms));
         jobs.retain(|_, job: &mut AbortOnDropHandle<()>| !job.is_finished());
         for mut lease in leased.map(|leased| leased.leases).unwrap_or_default() {
@@ -90,7 +90,7 @@ fn link_to(
     if let Some(link) = links.get(&definition.name).filter(|link| link.definition == definition) {
         return Ok(link.clone());
     }
-    let remote = Remote::new(&definition, RETRY_TIME, gateway.env.clone())?;
+    let remote = Remote::new(&definition, RETRY_TIME, gateway.shared.env.clone())?;
     let link = Arc::new(Link { definition, remote, keys: Semaphore::new(KEYS_MAX) });
     links.insert(link.definition.name.clone(), link.clone());
     Ok(link)
@@ -99,7 +99,7 @@ fn link_to(
 impl Job {
     /// Returns the context of a call that reads the leased bucket.
     fn reader_context(&self) -> CallContext {
-        CallContext { user: Some(self.lease.owner.as_str().into()), ..context(self.gateway.timeout()) }
+        CallContext { user: Some(self.lease.owner.as_str().into()), ..context(self.gateway.shared.timeout()) }
             .with_site_worker()
     }
 
@@ -135,7 +135,7 @@ impl Job {
             let names = running.iter().cloned().collect();
             let pull =
                 om::PullSiteWork { bucket_id, revision, results: std::mem::take(&mut results), running: names, limit };
-            for key in self.gateway.client.pull_site_work(&ctx, pull).await?.keys {
+            for key in self.gateway.shared.client.pull_site_work(&ctx, pull).await?.keys {
                 running.insert(key.key.clone());
                 tasks.spawn(self.clone().send_key(source.clone(), key));
             }
@@ -159,7 +159,8 @@ impl Job {
         let mut next = self.lease.sends_access.then_some(0);
         while let Some(after) = next {
             let list = request(&self.lease.bucket, Step::ListAccess(om::ListAccess { key: key.clone(), after }));
-            let page = self.gateway.client.apply_mirror(&self.reader_context(), list).await?.access.unwrap_or_default();
+            let page =
+                self.gateway.shared.client.apply_mirror(&self.reader_context(), list).await?.access.unwrap_or_default();
             next = Some(page.next).filter(|next| *next != 0);
             if !page.versions.is_empty() {
                 let set = request(&self.lease.destination, Step::Access(*page));

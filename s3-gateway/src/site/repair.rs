@@ -56,7 +56,9 @@ impl Job {
         let request = self.request(side, Step::Lost(om::ListLost { cursor }));
         loop {
             let reply = match side {
-                Side::Source => self.gateway.client.apply_mirror(&self.reader_context(), request.clone()).await?,
+                Side::Source => {
+                    self.gateway.shared.client.apply_mirror(&self.reader_context(), request.clone()).await?
+                }
                 Side::Destination => self.link.remote.mirror(&request).await.map_err(|error| failure(&error))?,
             };
             match reply.lost.unwrap_or_default() {
@@ -103,7 +105,7 @@ impl Job {
         match side {
             Side::Source => {
                 let read = self.request(Side::Destination, Step::Read(lost));
-                let restored = gateway.restore(&self.reader_context(), restore, self.download(&read)).await;
+                let restored = gateway.sites.restore(&self.reader_context(), restore, self.download(&read)).await;
                 restored.map_err(|error| {
                     let text = error.cause.as_ref().map_or_else(|| error.to_string(), |cause| cause.message.clone());
                     Error::new(ErrorCode::PreconditionFailed, text)
@@ -112,7 +114,7 @@ impl Job {
             Side::Destination => {
                 let read = self.request(Side::Source, Step::Read(lost));
                 let open = || async {
-                    let data = gateway.read_copy(&self.reader_context(), read.clone()).await;
+                    let data = gateway.sites.read_copy(&self.reader_context(), read.clone()).await;
                     data.map(local::chunks).map_err(|error| ozone_s3_copy::Error::Invalid(error.message))
                 };
                 link.remote.mirror_file(&restore, length, open).await.map_err(|error| failure(&error))

@@ -26,7 +26,7 @@ pub(crate) use self::oidc::OidcProviders;
 use crate::auth::{Credentials, RequestHead, Session, SessionClaims, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, NetworkBody};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::gateway::Gateway;
+use crate::gateway::StsService;
 use crate::op::Backend;
 use crate::response::Response;
 use crate::route::Query;
@@ -209,7 +209,7 @@ pub(crate) fn error_document(error: &S3Error, id: &str) -> bytes::Bytes {
 /// # Errors
 /// The error to return to the client, which the caller formats with [`error_document`].
 pub(crate) async fn serve<B: Backend>(
-    gateway: &Gateway<B>,
+    sts: &StsService<B>,
     head: RequestHead<'_>,
     network_body: NetworkBody,
     id: &str,
@@ -217,23 +217,24 @@ pub(crate) async fn serve<B: Backend>(
     identity: &mut Option<VerifiedIdentity>,
 ) -> S3Result<Response> {
     let claims = BodyClaims::unsigned(head.headers, false)?;
-    let _reservation = gateway.memory.reserve(REQUEST_MAX as u64).await?;
-    let body_timeout = gateway.config.body_timeout.duration();
-    let body = Body::from_network(network_body, claims, body_timeout, gateway.md5.clone()).collect(REQUEST_MAX).await?;
+    let _reservation = sts.shared.memory.reserve(REQUEST_MAX as u64).await?;
+    let body_timeout = sts.shared.config.body_timeout.duration();
+    let body =
+        Body::from_network(network_body, claims, body_timeout, sts.shared.md5.clone()).collect(REQUEST_MAX).await?;
     let form = Form::parse(&body)?;
     if form.require("Version")? != VERSION {
         return Err(invalid(format!("Version must be {VERSION}")));
     }
-    let now_ms = gateway.env.clock.now_ms();
+    let now_ms = sts.shared.env.clock.now_ms();
     let action = form.require("Action")?;
     if action == "AssumeRoleWithWebIdentity" {
-        return assume_role_with_web_identity(gateway, &form, id, client, now_ms).await;
+        return assume_role_with_web_identity(sts, &form, id, client, now_ms).await;
     }
     if !matches!(action, "AssumeRole" | "GetCallerIdentity") {
         let message = format!("the action {action} is not implemented by this server");
         return Err(S3Error::new(S3Code::InvalidAction, message));
     }
-    let caller = gateway.authenticator.authenticate_service("sts", head, &body, now_ms).await?;
+    let caller = sts.access.authenticator.authenticate_service("sts", head, &body, now_ms).await?;
     *identity = Some(caller.identity.clone());
     let account = caller.identity.account().id();
     if action == "GetCallerIdentity" {
@@ -248,7 +249,8 @@ pub(crate) async fn serve<B: Backend>(
     let ignored = ["ExternalId", "SourceIdentity", "Tags", "TransitiveTagKeys"];
     form.allow_only(&[["RoleArn", "RoleSessionName", "DurationSeconds", "Policy"], ignored].concat())?;
     let request = SessionRequest::from_form(&form, now_ms)?;
-    let credentials = gateway.authenticator.create_session(&caller, request.claims.clone(), &*gateway.env.rng).await?;
+    let credentials =
+        sts.access.authenticator.create_session(&caller, request.claims.clone(), &*sts.shared.env.rng).await?;
     audit_session(caller.identity.user(), "AssumeRole", &credentials, id, client);
     Ok(success_response("AssumeRoleResponse", "AssumeRoleResult", id, |out| {
         write_credentials(out, &credentials, request.claims.expires_ms);
@@ -264,8 +266,8 @@ pub(crate) struct Federated<'a> {
     subject: String,
 }
 
-fn require_provider<B>(gateway: &Gateway<B>) -> S3Result<()> {
-    match gateway.oidc_providers.is_empty() {
+fn require_provider<B>(sts: &StsService<B>) -> S3Result<()> {
+    match sts.oidc_providers.is_empty() {
         true => Err(S3Error::new(S3Code::AccessDenied, "no identity provider is configured (s3.oidc)")),
         false => Ok(()),
     }
@@ -273,34 +275,35 @@ fn require_provider<B>(gateway: &Gateway<B>) -> S3Result<()> {
 
 /// Issues credentials to a user that the identity provider authenticated and that an admin has given permissions.
 pub(crate) async fn federate<'a, B>(
-    gateway: &'a Gateway<B>,
+    sts: &'a StsService<B>,
     token: &str,
     terms: SessionClaims,
 ) -> S3Result<Federated<'a>> {
-    require_provider(gateway)?;
-    let (provider, identity) = gateway.oidc_providers.verify(token).await?;
-    if identity.is_unconfirmed_email && gateway.authenticator.is_strict_for(&identity.user, &identity.groups).await? {
+    require_provider(sts)?;
+    let (provider, identity) = sts.oidc_providers.verify(token).await?;
+    if identity.is_unconfirmed_email && sts.access.authenticator.is_strict_for(&identity.user, &identity.groups).await?
+    {
         let text = "the user name is an e-mail address, but the token has neither `email_verified` nor `xms_edov`; have \
                     the provider send one, or set `trust_email`";
         return Err(S3Error::new(S3Code::InvalidIdentityToken, text));
     }
     let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..terms };
-    let credentials = gateway.authenticator.create_federated_session(&claims, &*gateway.env.rng).await?;
+    let credentials = sts.access.authenticator.create_federated_session(&claims, &*sts.shared.env.rng).await?;
     Ok(Federated { credentials, claims, provider, subject: identity.subject })
 }
 
 async fn assume_role_with_web_identity<B>(
-    gateway: &Gateway<B>,
+    sts: &StsService<B>,
     form: &Form,
     id: &str,
     client: IpAddr,
     now_ms: u64,
 ) -> S3Result<Response> {
     form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
-    require_provider(gateway)?;
+    require_provider(sts)?;
     let request = SessionRequest::from_form(form, now_ms)?;
     let Federated { credentials, claims, provider, subject } =
-        federate(gateway, form.require("WebIdentityToken")?, request.claims.clone()).await?;
+        federate(sts, form.require("WebIdentityToken")?, request.claims.clone()).await?;
     audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, client);
     Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
         write_credentials(out, &credentials, claims.expires_ms);

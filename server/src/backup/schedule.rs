@@ -15,6 +15,7 @@ use ozone_common::backoff::Doubling;
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
+use ozone_rpc::background::Task;
 use ozone_scm::BackupHost;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -123,9 +124,10 @@ impl Schedule {
         config: ozone_scm::Config,
         stop: CancellationToken,
     ) -> Result<BoxFuture<'static, Result<()>>> {
+        let task = config.tasks.add("scheduled backup", &self.env.clock);
         let (scm, host) = BackupHost::start(config, self.credentials.clone(), self.env.clone(), stop.clone()).await?;
         let schedule = tokio::spawn(stop.run_until_cancelled_owned(async move {
-            tokio::join!(self.make_backups(&host), self.report(&host));
+            tokio::join!(self.make_backups(&host, &task), self.report(&host));
         }));
         Ok(Box::pin(async move {
             let outcome = scm.join().await;
@@ -155,29 +157,31 @@ impl Schedule {
         }
     }
 
-    async fn make_backups(&self, host: &BackupHost) {
+    async fn make_backups(&self, host: &BackupHost, task: &Task) {
         let failures = counter!("ozone_scm_backup_failures_total");
-        let mut retry = RETRIES.initial;
+        let mut retry = Duration::ZERO;
         loop {
             if !host.is_leader() {
+                task.stand_by();
                 self.progress.send_replace(Progress::default());
                 sleep(TICK).await;
                 continue;
             }
-            let outcome = self.step(host).await;
-            let failure = outcome.as_ref().err().map(|error| error.message.clone());
-            self.progress.send_modify(|progress| progress.failure = failure);
-            let pause = match outcome {
-                Ok(pause) => {
-                    retry = RETRIES.initial;
+            let step = async {
+                let outcome = self.step(host).await;
+                let failure = outcome.as_ref().err().map(|error| error.message.clone());
+                self.progress.send_modify(|progress| progress.failure = failure);
+                outcome
+            };
+            let pause = match task.step(step).await {
+                Some(pause) => {
+                    retry = Duration::ZERO;
                     pause.min(LIST_INTERVAL_MAX)
                 }
-                Err(error) => {
+                None => {
                     failures.increment(1);
-                    let pause = retry.min(self.config.interval.duration());
-                    tracing::error!(%error, retry_s = pause.as_secs(), "the scheduled backup failed; retrying");
                     retry = RETRIES.next(retry);
-                    pause
+                    retry.min(self.config.interval.duration())
                 }
             };
             let stepped_down = async {

@@ -10,7 +10,7 @@ use ozone_proto::om::v1 as om;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{CALL_TIMEOUT, IDLE_MIN, Pacer, context, log_call_failure};
+use super::{CALL_TIMEOUT, IDLE_MIN, Pacer, context, log_report_failure};
 use crate::client::Client;
 use crate::read::as_stored;
 
@@ -120,7 +120,7 @@ impl<'a> Batch<'a> {
                 let is_obsolete = |entry: &&Entry| entry.item.id.as_ref().is_some_and(|id| obsolete.contains(id));
                 self.entries.iter().filter(is_obsolete).for_each(|entry| entry.obsolete.cancel());
             }
-            Err(error) => log_call_failure("report background work", &error),
+            Err(error) => log_report_failure(&error),
         }
     }
 }

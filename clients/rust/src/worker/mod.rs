@@ -15,6 +15,7 @@ use ozone_common::config::ByteSize;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1 as om;
+use ozone_rpc::background::TaskList;
 use tokio_util::sync::CancellationToken;
 
 use self::batch::Batch;
@@ -49,24 +50,35 @@ pub async fn run(
     bandwidth: impl Fn() -> ByteSize + Send + Sync + 'static,
     shutdown: CancellationToken,
 ) {
+    run_listed(client, bandwidth, TaskList::default(), shutdown).await;
+}
+
+/// Like [`run`], as a task in `tasks`.
+pub async fn run_listed(
+    client: Client,
+    bandwidth: impl Fn() -> ByteSize + Send + Sync + 'static,
+    tasks: TaskList,
+    shutdown: CancellationToken,
+) {
+    let task = tasks.add("conversion of objects", &client.inner.env.clock);
     let pacer = Pacer::new(Box::new(bandwidth));
     let mut backoff = Backoff::new(BACKOFF);
     let request = om::LeaseWork { limit: BATCH_ITEMS, bytes_max: BATCH_BYTES };
     while let Some(leased) = shutdown.run_until_cancelled(client.lease_work(&context(), request)).await {
-        let pause = match leased {
-            Ok(leased) if leased.items.is_empty() => {
+        let retry_after_ms = leased.as_ref().err().and_then(|error| error.retry_after_ms);
+        let pause = match task.record(leased) {
+            Some(leased) if leased.items.is_empty() => {
                 backoff = Backoff::new(BACKOFF);
                 Duration::from_millis(leased.retry_after_ms).clamp(IDLE_MIN, IDLE_MAX)
             }
-            Ok(leased) => {
+            Some(leased) => {
+                task.set_progress(&format!("objects being copied: {}", leased.items.len()));
                 // Boxed, so that an idle worker does not hold the state of a batch.
                 Box::pin(Batch::new(&client, &pacer, leased).run(&shutdown)).await;
+                task.set_progress("");
                 continue;
             }
-            Err(error) => {
-                log_call_failure("lease background work", &error);
-                backoff.next_pause(error.retry_after_ms, &*client.inner.env.rng)
-            }
+            None => backoff.next_pause(retry_after_ms, &*client.inner.env.rng),
         };
         shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
@@ -77,11 +89,11 @@ fn context() -> CallContext {
 }
 
 /// Warns only of errors that need an admin. An OM of 0.1 has no work, and the health probe reports an unreachable OM.
-fn log_call_failure(operation: &str, error: &Error) {
+fn log_report_failure(error: &Error) {
     static WARNINGS: RateLimit = RateLimit::every_ms(600_000);
     if error.code == ErrorCode::NotSupported || error.retry != RetryClass::Never {
-        tracing::debug!(%error, "failed to {operation}");
+        tracing::debug!(%error, "failed to report background work");
     } else if let Some(suppressed) = WARNINGS.pass() {
-        tracing::warn!(%error, suppressed, "failed to {operation}; conversions and transitions may not progress");
+        tracing::warn!(%error, suppressed, "failed to report background work; conversions and transitions may not progress");
     }
 }
