@@ -1,8 +1,8 @@
 //! The owners and ACLs of versions, which follow in the buckets of paired clusters, because only those have the same
 //! users. A copy is created without any, and gets them in a step of its own.
 //!
-//! Each version stores when a client last changed them, and the later change wins. So neither a restored source nor a
-//! new primary undoes a revocation that it has never seen.
+//! Each version stores when a client last changed any of them, and the later change wins as a whole. A site that has
+//! not changed them therefore undoes no revocation, unless its scan compares the buckets.
 
 use std::ops::Bound;
 

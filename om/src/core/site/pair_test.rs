@@ -296,6 +296,19 @@ fn a_version_that_is_sent_again_leaves_its_hidden_copy_intact() {
 }
 
 #[test]
+fn an_unfinished_resync_does_not_continue_after_a_failover_and_back() {
+    let (mut east, mut west) = paired(1, false);
+    east.change(Change::Resync(Resync {})).unwrap();
+    let rules = om::SiteRules { rules: east.site().rules(&east.core.store).unwrap().rules, ..west.rules() };
+    west.change(Change::Promote(Promote { rules: Some(rules), force: true })).unwrap();
+    east.hear_from(&west);
+    east.demote(false).unwrap();
+    assert!(east.site().state.scan_compares && east.site().state.scan_cursor.is_some());
+    east.change(Change::Promote(Promote { rules: None, force: true })).unwrap();
+    assert!(!east.site().state.scan_compares);
+}
+
+#[test]
 fn a_former_primary_keeps_the_versions_that_it_has_not_sent() {
     let (mut east, mut west) = paired(1, true);
     east.write(b"k");

@@ -328,6 +328,10 @@ fn promote(tx: &mut Tx<'_>, site: &mut Site, Promote { rules, force }: &Promote)
     if site.role.has_rules {
         site.state.rules_recovery = pair::recovery_if_stored(tx)?;
         // The other site may have lost data. A comparison would overwrite the tags and locks that it has not sent.
+        if takes_over && site.state.pair.is_some() {
+            // That includes one that this site had not finished when it was last the primary.
+            site.state.scan_cursor = None;
+        }
         restart(tx, site, Scan::Missing);
     }
     Ok(())
