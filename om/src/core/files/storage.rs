@@ -172,6 +172,15 @@ pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetSto
     if !old.is_directory() {
         new.set_target(changed_target(&bucket, &location, &new, *change));
     }
+    // While a file waits for erasure coding, nothing shows any more that a conversion has overridden its request.
+    if planned(&new).scheme().is_some()
+        && planned(&old).scheme().is_none()
+        && let Some(attributes) = &mut new.attributes
+        && redundancy_of(attributes.replicas) != planned(&old).redundancy
+    {
+        attributes.replicas = 0;
+        new.attributes.take_if(|attributes| *attributes == AttributesRow::default());
+    }
     if new.target().is_some() {
         new.meta.get_or_insert_default().replication_chosen = tx.stamp.sequence;
     }

@@ -52,11 +52,18 @@ fn request_for_more_replicas_outlasts_a_policy_that_is_set_and_unset() {
     let mut test = Test::new(Layout::FileSystemOptimized);
     test.put("d/f", Replication::ONE);
     set(&mut test, "d/f", Replicas(3)).unwrap();
-    for coding in [Some(ec()), None] {
-        set(&mut test, "d", ErasureCoding(coding)).unwrap();
-        set(&mut test, "d/f", FOLLOW).unwrap();
-    }
+    let set_and_unset = |test: &mut Test| {
+        for coding in [Some(ec()), None] {
+            set(test, "d", ErasureCoding(coding)).unwrap();
+            set(test, "d/f", FOLLOW).unwrap();
+        }
+    };
+    set_and_unset(&mut test);
     assert_eq!((test.drain(), stored(&test, "d/f")), (1, (Replication::THREE, 3)));
+    test.convert(Some(Replication::ONE), false);
+    assert_eq!(test.drain(), 1);
+    set_and_unset(&mut test);
+    assert_eq!((test.drain(), stored(&test, "d/f")), (0, (Replication::ONE, 0)), "the conversion has overridden it");
 }
 
 #[test]
