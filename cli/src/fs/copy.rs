@@ -49,16 +49,17 @@ impl CopyArgs {
             };
         }
         let from = globs::expand(shell, from).await?;
-        visit::paths(&from, async |path| {
-            let location = shell.resolve(path)?;
-            let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
-            if is_within(&target, &location) {
-                bail!("cannot copy `{path}` into itself");
-            }
-            let copied = self.copy(shell, &location, &target).await.with_context(|| format!("`{path}`"));
-            visit::blame_destination(to, copied)
-        })
-        .await
+        self.tuning
+            .sources(&from, async |path| {
+                let location = shell.resolve(path)?;
+                let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
+                if is_within(&target, &location) {
+                    bail!("cannot copy `{path}` into itself");
+                }
+                let copied = self.copy(shell, &location, &target).await.with_context(|| format!("`{path}`"));
+                visit::blame_destination(to, copied)
+            })
+            .await
     }
 
     async fn copy(&self, shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
@@ -74,6 +75,7 @@ impl CopyArgs {
             .await?;
             queue.run().await?;
         } else {
+            let _turn = self.tuning.turn().await?;
             copy_file(shell, from, to, self.force).await?;
         }
         let Some(letters) = &self.preserve else { return Ok(()) };

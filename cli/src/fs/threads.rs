@@ -1,28 +1,59 @@
-//! Copies several files of a directory at once, as Hadoop's `-t` and `-q` request.
+//! Copies several files at once, as Hadoop's `-t` and `-q` request.
+
+use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use anyhow::Result;
 use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::visit::Failures;
 
 /// LIMIT: files in transfer, each of which takes its own buffers, and files that wait. Larger values are lowered.
 const THREADS_MAX: u32 = 32;
 const QUEUE_MAX: u32 = 65_536;
 
 // Hadoop's options for how files are copied.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct Tuning {
     // No copy has a temporary file in the cluster or stays in memory, so these two have nothing to change.
     #[arg(id = "direct", short = 'd', hide = true)]
     _direct: bool,
     #[arg(id = "lazy", short = 'l', hide = true)]
     _lazy: bool,
-    /// Copy this many files of a directory at once, at most 32 [default: 1]
+    /// Copy this many files at once, at most 32 [default: 1]
     #[arg(short = 't', value_name = "COUNT")]
     threads: Option<u32>,
     /// With -t, list this many files ahead [default: 1024]
     #[arg(short = 'q', value_name = "COUNT")]
     queue: Option<u32>,
+    #[arg(skip)]
+    turns: OnceLock<Semaphore>,
+}
+
+impl Tuning {
+    fn threads(&self) -> u32 {
+        self.threads.unwrap_or(1).clamp(1, THREADS_MAX)
+    }
+
+    /// Waits until another file may be transferred. The sources of a command share these turns.
+    pub async fn turn(&self) -> Result<SemaphorePermit<'_>> {
+        Ok(self.turns.get_or_init(|| Semaphore::new(self.threads() as usize)).acquire().await?)
+    }
+
+    /// Like [`super::visit::paths`], for several sources at once.
+    pub async fn sources(&self, paths: &[String], copy: impl AsyncFn(&str) -> Result<()>) -> Result<ExitCode> {
+        let copy = &copy;
+        let copies = stream::iter(paths).map(|path| async move { (path, copy(path).await) });
+        let mut outcomes = std::pin::pin!(copies.buffer_unordered(self.threads() as usize));
+        let mut failures = Failures::default();
+        while let Some((path, outcome)) = outcomes.next().await {
+            failures.record_or_stop(path, outcome)?;
+        }
+        Ok(failures.exit_code())
+    }
 }
 
 /// The copies of a directory's entries that have not started yet.
@@ -34,7 +65,7 @@ pub struct Queue<'a> {
 
 impl<'a> Queue<'a> {
     pub fn new(tuning: &Tuning) -> Self {
-        let threads = tuning.threads.unwrap_or(1).clamp(1, THREADS_MAX);
+        let threads = tuning.threads();
         let length_max = if threads == 1 { 1 } else { tuning.queue.unwrap_or(1024).clamp(threads, QUEUE_MAX) };
         Self { threads: threads as usize, length_max: length_max as usize, files: Vec::new() }
     }
@@ -65,7 +96,7 @@ mod tests {
         for (threads, expected) in [(None, [1; 6]), (Some(0), [1; 6]), (Some(3), [1, 2, 3, 1, 1, 2])] {
             let running = Cell::new(0);
             let seen = RefCell::new(Vec::new());
-            let mut queue = Queue::new(&Tuning { _direct: false, _lazy: false, threads, queue: None });
+            let mut queue = Queue::new(&Tuning { threads, ..Tuning::default() });
             for is_directory in [false, false, false, true, false, false] {
                 let copy = async {
                     running.set(running.get() + 1);

@@ -103,14 +103,15 @@ async fn upload(shell: &FsShell, from: impl io::Read + Send + 'static, to: &Reso
 
 pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<ExitCode> {
     let (from, to) = split_last(&args.paths);
-    visit::paths(from, async |path| {
-        let stored = match path {
-            "-" => upload(shell, io::stdin(), &shell.resolve_checked(to).await?, args.force).await,
-            _ => put_one(shell, local(path), &destination(shell, local(path), args).await?, args, false).await,
-        };
-        visit::blame_destination(to, stored)
-    })
-    .await
+    args.tuning
+        .sources(from, async |path| {
+            let stored = match path {
+                "-" => upload(shell, io::stdin(), &shell.resolve_checked(to).await?, args.force).await,
+                _ => put_one(shell, local(path), &destination(shell, local(path), args).await?, args, false).await,
+            };
+            visit::blame_destination(to, stored)
+        })
+        .await
 }
 
 /// Uploads like [`put`], and deletes each local file once its upload is committed.
@@ -171,6 +172,7 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
         }
         queue.run().await?;
     } else {
+        let _turn = args.tuning.turn().await?;
         upload(shell, File::open(from).with_context(error_context)?, to, args.force)
             .await
             .with_context(error_context)?;
@@ -203,12 +205,14 @@ pub async fn get(shell: &FsShell, args: &GetArgs) -> Result<ExitCode> {
     if from.len() > 1 && !to.is_dir() {
         bail!("`{}` must be a directory for multiple sources", to.display());
     }
-    visit::paths(from, async |path| {
-        let location = shell.resolve(path)?;
-        let to = if to.is_dir() { to.join(String::from_utf8_lossy(location.name()).as_ref()) } else { to.to_owned() };
-        get_one(shell, &location, &to, args).await.with_context(|| format!("`{path}`"))
-    })
-    .await
+    args.tuning
+        .sources(from, async |path| {
+            let location = shell.resolve(path)?;
+            let to =
+                if to.is_dir() { to.join(String::from_utf8_lossy(location.name()).as_ref()) } else { to.to_owned() };
+            get_one(shell, &location, &to, args).await.with_context(|| format!("`{path}`"))
+        })
+        .await
 }
 
 #[expect(clippy::disallowed_methods, reason = "the directory is the user's, not the cluster's")]
@@ -238,6 +242,7 @@ async fn get_one(shell: &FsShell, from: &ResolvedPath, to: &Path, args: &GetArgs
         }
         return Ok(());
     }
+    let _turn = args.tuning.turn().await?;
     let target = DownloadTarget::new(to, from.name(), args.force)?;
     let (partial, file) = target.create_partial()?;
     let file = download(shell, from, 0, None, file).await?;
