@@ -63,7 +63,10 @@ impl Pace {
             }
             let chunk = rest.split_to(rest.len().min(pace.bytes_per_second as usize / 32));
             let pause = pace.slots.lock().charge(Instant::now(), chunk.len() as u64, pace.bytes_per_second, BURST);
-            sleep(pause).await;
+            // Even a sleep of zero waits for the timer's next tick.
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
             Ok(Some((chunk, (pace, chunks, rest))))
         });
         paced.boxed()

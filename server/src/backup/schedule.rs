@@ -169,6 +169,10 @@ impl Schedule {
             }
             let step = async {
                 let outcome = self.step(host).await;
+                if let Err(error) = &outcome {
+                    // Unlike for other tasks, even a single failure matters.
+                    tracing::error!(%error, "the scheduled backup failed; retrying");
+                }
                 let failure = outcome.as_ref().err().map(|error| error.message.clone());
                 self.progress.send_modify(|progress| progress.failure = failure);
                 outcome

@@ -10,6 +10,7 @@ mod pace;
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use ozone_common::backoff::{Backoff, BackoffPolicy};
 use ozone_common::config::ByteSize;
 use ozone_common::telemetry::RateLimit;
@@ -74,7 +75,8 @@ pub async fn run_listed(
             Some(leased) => {
                 task.set_progress(&format!("objects being copied: {}", leased.items.len()));
                 // Boxed, so that an idle worker does not hold the state of a batch.
-                Box::pin(Batch::new(&client, &pacer, leased).run(&shutdown)).await;
+                let batch = Box::pin(Batch::new(&client, &pacer, leased).run(&shutdown));
+                task.step(batch.map(Ok)).await;
                 task.set_progress("");
                 continue;
             }
