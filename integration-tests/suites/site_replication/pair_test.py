@@ -304,7 +304,7 @@ def test_an_import_knows_its_copies_after_a_failover(sides, minio):
     stores[0].s3.put_object(Bucket="data", Key="own", Body=b"x")
     switch(east, west)
     minio.s3.delete_object(Bucket="data", Key="deleted")
-    stores[1].pull(minio, "data", "--skip-settings", "--verify", code=1)
+    stores[1].pull(minio, "data", "--skip-settings", "--verify", code=5)
     stores[1].pull(minio, "data", "--skip-settings", "--delete")
     stores[1].pull(minio, "data", "--skip-settings", "--verify")
     assert [it["Key"] for it in stores[1].s3.list_objects_v2(Bucket="data")["Contents"]] == ["kept", "own"]

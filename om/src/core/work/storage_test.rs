@@ -49,21 +49,22 @@ fn file_gets_the_requested_replicas_up_to_three() {
 
 #[test]
 fn request_for_more_replicas_outlasts_a_policy_that_is_set_and_unset() {
-    let mut test = Test::new(Layout::FileSystemOptimized);
-    test.put("d/f", Replication::ONE);
-    set(&mut test, "d/f", Replicas(3)).unwrap();
+    let mut test = with_file();
+    set(&mut test, "d/e/f", Replicas(1)).unwrap();
+    assert_eq!(test.drain(), 1);
+    set(&mut test, "d/e/f", Replicas(3)).unwrap();
     let set_and_unset = |test: &mut Test| {
         for coding in [Some(ec()), None] {
             set(test, "d", ErasureCoding(coding)).unwrap();
-            set(test, "d/f", FOLLOW).unwrap();
+            set(test, "d/e/f", FOLLOW).unwrap();
         }
     };
     set_and_unset(&mut test);
-    assert_eq!((test.drain(), stored(&test, "d/f")), (1, (Replication::THREE, 3)));
+    assert_eq!((test.drain(), stored(&test, "d/e/f")), (1, (Replication::THREE, 3)));
     test.convert(Some(Replication::ONE), false);
     assert_eq!(test.drain(), 1);
     set_and_unset(&mut test);
-    assert_eq!((test.drain(), stored(&test, "d/f")), (0, (Replication::ONE, 0)), "the conversion has overridden it");
+    assert_eq!((test.drain(), stored(&test, "d/e/f")), (0, (Replication::ONE, 0)), "a conversion overrode it");
 }
 
 #[test]
