@@ -295,19 +295,22 @@ def test_a_replica_hides_the_object_that_a_repeated_import_has_replaced(sides, m
 @pytest.mark.usefixtures("minio_program")
 def test_an_import_knows_its_copies_after_a_failover(sides, minio):
     east, west = sides
-    pair_all(east, west)
+    for side in sides:
+        side.clients["s3v"].create_bucket(Bucket="moved", ObjectLockEnabledForBucket=True)
+    west.site("demote moved --writer mover")
+    east.site("replicate moved west")
     stores = [conftest.Store(f"http://{it.server.address}:9878", it.server.access_key("alice")) for it in sides]
-    minio.s3.create_bucket(Bucket="data")
+    minio.s3.create_bucket(Bucket="moved")
     for key in ("deleted", "kept"):
-        minio.s3.put_object(Bucket="data", Key=key, Body=b"x")
-    stores[0].pull(minio, "data", "--skip-settings")
-    stores[0].s3.put_object(Bucket="data", Key="own", Body=b"x")
+        minio.s3.put_object(Bucket="moved", Key=key, Body=b"x")
+    stores[0].pull(minio, "moved", "--skip-settings")
+    stores[0].s3.put_object(Bucket="moved", Key="own", Body=b"x")
     switch(east, west)
-    minio.s3.delete_object(Bucket="data", Key="deleted")
-    stores[1].pull(minio, "data", "--skip-settings", "--verify", code=5)
-    stores[1].pull(minio, "data", "--skip-settings", "--delete")
-    stores[1].pull(minio, "data", "--skip-settings", "--verify")
-    assert [it["Key"] for it in stores[1].s3.list_objects_v2(Bucket="data")["Contents"]] == ["kept", "own"]
+    minio.s3.delete_object(Bucket="moved", Key="deleted")
+    stores[1].pull(minio, "moved", "--skip-settings", "--verify", code=5)
+    stores[1].pull(minio, "moved", "--skip-settings", "--delete")
+    stores[1].pull(minio, "moved", "--skip-settings", "--verify")
+    assert [it["Key"] for it in stores[1].s3.list_objects_v2(Bucket="moved")["Contents"]] == ["kept", "own"]
 
 
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
