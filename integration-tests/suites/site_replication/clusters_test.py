@@ -363,6 +363,64 @@ def test_a_failover_undoes_no_revocation_that_was_still_unsent(sites):
         assert readable(client, "shared", first) == ["newer"]
 
 
+def test_a_former_primary_that_is_not_fenced_yet_undoes_no_change_of_the_new_one(sites):
+    east, west = sites.east, sites.west
+    alice, bob = east.access_key("alice"), east.access_key("bob")
+    create(east.s3(alice), "shared")
+    east.run("sh bucket addacl /s3v/shared -a user:bob:rl")
+    keys = ("revoked", "granted", "revoked-later")
+    for key in keys:
+        east.s3(alice).put_object(Bucket="shared", Key=key, Body=b"x")
+    east.run("sh key addacl /s3v/shared/revoked -a user:bob:r")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    east.stop("server")
+    west.run("site promote --all")
+    west.run("sh key removeacl /s3v/shared/revoked -a user:bob:r")
+    for key in ("granted", "revoked-later"):
+        west.run(f"sh key addacl /s3v/shared/{key} -a user:bob:r")
+    west.stop("server")
+    east.start()
+    # These changes are both later and more numerous than those of the new primary.
+    for key in keys:
+        for user in ("carol", "dave"):
+            east.run(f"sh key addacl /s3v/shared/{key} -a user:{user}:r")
+    west.start()
+    east.run("site demote --all --no-wait")
+    west.json("site status --wait")
+    sites.follow("Switch back")
+    east.run("sh key removeacl /s3v/shared/revoked-later -a user:bob:r")
+    east.json("site status --wait")
+    for server in (east, west):
+        assert readable(server.s3(bob), "shared", keys) == ["granted"]
+    assert east.json("site verify shared")[0]["equalKeys"] == len(keys)
+
+
+def test_a_restored_primary_that_is_demoted_undoes_no_revocation(sites):
+    east, west = sites.east, sites.west
+    alice, bob = east.access_key("alice"), east.access_key("bob")
+    create(east.s3(alice), "shared")
+    east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
+    keys = ("revoked", "kept")
+    for key in keys:
+        east.s3(alice).put_object(Bucket="shared", Key=key, Body=b"x")
+    sites.follow("Pair two clusters")
+    east.json("site status --wait")
+    Side(east, "east").back_up()
+    east.run("sh key removeacl /s3v/shared/revoked -a user:bob:r")
+    east.json("site status --wait")
+    Side(east, "east").restore()
+    # This change has the epoch of the revocation, and a later time.
+    east.run("sh key addacl /s3v/shared/revoked -a user:carol:r")
+    west.run("site promote --all")
+    east.run("site demote --all --no-wait")
+    west.json("site status --wait")
+    sites.follow("Switch back")
+    east.json("site status --wait")
+    for server in (east, west):
+        assert readable(server.s3(bob), "shared", keys) == ["kept"]
+
+
 def test_a_restored_primary_that_continues_undoes_no_revocation_until_a_resync(sites):
     east, west = sites.east, sites.west
     client, bob = east.s3(alice := east.access_key("alice")), west.s3(east.access_key("bob"))

@@ -168,6 +168,9 @@ pub struct KeyRow {
     /// Whether the original of another site's version is an import's unchanged copy.
     #[prost(bool, tag = "55")]
     pub has_imported_original: bool,
+    /// The epoch of the primary that made the change of `access_changed_ms`.
+    #[prost(uint64, tag = "56")]
+    pub access_changed_epoch: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

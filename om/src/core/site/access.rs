@@ -1,8 +1,9 @@
 //! The owners and ACLs of versions, which follow in the buckets of paired clusters, because only those have the same
 //! users. A copy is created without any, and gets them in a step of its own.
 //!
-//! Each version stores when a client last changed any of them, and the later change wins as a whole. A site that has
-//! not changed them therefore undoes no revocation, unless its scan compares the buckets.
+//! Each version stores the bucket's epoch and the time at which a client last changed any of them. The change of the
+//! higher epoch wins as a whole, because a former primary takes writes until it is fenced. The time orders only the
+//! changes of one epoch, which one site has made. A scan that compares the buckets overrides this order.
 
 use std::ops::Bound;
 
@@ -40,9 +41,16 @@ pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
 
 /// Reverses [`of`].
 pub(in crate::core) fn with(row: KeyRow, access: om::VersionAccess) -> Result<KeyRow, CoreError> {
-    let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, changed_ms, .. } = access;
+    let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, changed_epoch, changed_ms, .. } = access;
     let meta = MetaRow { s3_acl, owned_by_bucket_owner, ..row.meta.clone().unwrap_or_default() };
-    Ok(KeyRow { owner, acl: parse_acl(&acl)?, meta: meta.unless_empty(), access_changed_ms: changed_ms, ..row })
+    Ok(KeyRow {
+        owner,
+        acl: parse_acl(&acl)?,
+        meta: meta.unless_empty(),
+        access_changed_epoch: changed_epoch,
+        access_changed_ms: changed_ms,
+        ..row
+    })
 }
 
 /// Records in `row` that a client has just set its owner or one of its ACLs.
@@ -50,14 +58,18 @@ pub(in crate::core) fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: KeyRow) -> 
     if bucket.versioning() == Versioning::Off || !tx.has(Feature::SitePairs) {
         return row;
     }
-    // The previous change may have the time of a faster clock.
-    KeyRow { access_changed_ms: tx.stamp.now_ms.max(row.access_changed_ms.saturating_add(1)), ..row }
+    let now = (bucket.site.unwrap_or_default().epoch, tx.stamp.now_ms);
+    // A clock can go back, and a bucket that ends its replication loses its epoch.
+    let after_previous = (row.access_changed_epoch, row.access_changed_ms.saturating_add(1));
+    let (access_changed_epoch, access_changed_ms) = now.max(after_previous);
+    KeyRow { access_changed_epoch, access_changed_ms, ..row }
 }
 
 fn identified(row: &KeyRow) -> om::VersionAccess {
     om::VersionAccess {
         version: VersionId::of(row).to_string(),
         modified_ms: row.modified_ms,
+        changed_epoch: row.access_changed_epoch,
         changed_ms: row.access_changed_ms,
         ..of(row)
     }
@@ -118,7 +130,8 @@ pub(crate) fn differing(
     };
     let Some(copy) = found.filter(|copy| copy.modified_ms == wanted.modified_ms) else { return Ok(None) };
     let differs = om::VersionAccess { overrides: wanted.overrides, ..identified(&copy) } != *wanted;
-    Ok((differs && (wanted.overrides || wanted.changed_ms >= copy.access_changed_ms)).then_some(id))
+    let is_stale = (wanted.changed_epoch, wanted.changed_ms) < (copy.access_changed_epoch, copy.access_changed_ms);
+    Ok((differs && (wanted.overrides || !is_stale)).then_some(id))
 }
 
 pub(super) fn set(tx: &mut Tx<'_>, site: &Site, key: &KeyName, wanted: om::VersionAccess) -> Result<(), CoreError> {
