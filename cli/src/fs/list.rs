@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use futures::TryStreamExt;
+use ozone_client::fs::is_broken_link;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_common::time::Utc;
@@ -166,11 +167,7 @@ pub fn skip_unlistable_bucket(parent: &ResolvedPath, outcome: Result<()>) -> Res
 
 /// Returns whether `error` means that a bucket's layout has no directories, or that the bucket is a broken link.
 pub fn is_unlistable(error: &anyhow::Error) -> bool {
-    let code = error.downcast_ref::<Error>().map(|error| error.code);
-    matches!(
-        code,
-        Some(ErrorCode::NotSupported | ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound | ErrorCode::LinkLoop)
-    )
+    error.downcast_ref::<Error>().is_some_and(|error| error.code == ErrorCode::NotSupported || is_broken_link(error))
 }
 
 /// Calls `visit` for each entry of a directory.

@@ -2,11 +2,12 @@
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
+use ozone_client::fs::is_broken_link;
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1::{self as om, InlinePolicy, Versioning};
+use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::telemetry::print_stderr;
-use ozone_common::{Error, ErrorCode};
 
 use super::acl::{self, ObjectKind};
 use super::bucket_output::{BucketJson, describe, describe_with, name, path, table};
@@ -414,11 +415,6 @@ async fn list(
     output.show(&json, || table(&buckets))?;
     print_truncation_notice(next.as_deref());
     Ok(())
-}
-
-/// Returns whether a request for a listed bucket has failed because it is a link that leads to no bucket.
-pub(super) fn is_broken_link(error: &Error) -> bool {
-    matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound | ErrorCode::LinkLoop)
 }
 
 /// Adds the layout, replication and usage of its source to a listed link, if the user may see them. Only Ozone's

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
+use ozone_client::fs::is_broken_link;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
@@ -94,7 +95,7 @@ impl ListArgs {
                 ..Default::default()
             };
             let page = match connection.client.list_keys(&connection.context(), request).await {
-                Err(error) if self.bucket.bucket.is_none() && bucket::is_broken_link(&error) => {
+                Err(error) if self.bucket.bucket.is_none() && is_broken_link(&error) => {
                     print_stderr(format_args!("skipped {}: {error}", bucket.bucket));
                     om::KeyList::default()
                 }

@@ -11,7 +11,7 @@ use ozone_proto::om::v1 as om;
 
 use super::path::ResolvedPath;
 use super::status::FileStatus;
-use super::{FileSystem, Inode, is_not_found};
+use super::{FileSystem, Inode, is_broken_link, is_not_found};
 use crate::context::CallContext;
 
 /// LIMIT: number of directory entries per list request.
@@ -229,9 +229,7 @@ impl FileSystem {
         match self.inode(ctx, &ResolvedPath::In(address, Bytes::new())).await {
             Ok(root) => Ok(root.with_name(name)),
             // The caller may not read the bucket, it is a broken link, or it was just deleted.
-            Err(error)
-                if is_not_found(&error) || matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::LinkLoop) =>
-            {
+            Err(error) if is_broken_link(&error) || error.code == ErrorCode::PermissionDenied => {
                 let status = FileStatus::directory(name, bucket.owner, bucket.modified_ms);
                 Ok(Inode::new(inode::of_root(BucketId(bucket.id)), status))
             }

@@ -482,7 +482,7 @@ impl FileSystem {
                     let child = parent.join(&entry.name)?;
                     let child_usage = match Box::pin(self.summary(ctx, &child)).await {
                         // Skip a broken link, or a bucket that was deleted concurrently.
-                        Err(error) if is_not_found(&error) || error.code == ErrorCode::LinkLoop => continue,
+                        Err(error) if is_broken_link(&error) => continue,
                         summary => summary?.used,
                     };
                     sum.used.length += child_usage.length;
@@ -658,6 +658,13 @@ impl FileSystem {
             found => found,
         }
     }
+}
+
+/// Returns whether a request for a listed bucket has failed because it is a link that leads to no bucket. A bucket that
+/// was deleted after the listing fails in the same way.
+#[doc(hidden)]
+pub fn is_broken_link(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound | ErrorCode::LinkLoop)
 }
 
 /// Returns whether `error` means that a path, or any of its ancestors, does not exist.
