@@ -30,6 +30,7 @@ use crate::observe::nodes::Nodes;
 use crate::observe::replica_map::ReplicaMap;
 use crate::observe::safe_mode::SafeMode;
 use crate::observe::topology::Topology;
+use crate::plan::balancer_budget::Phase;
 use crate::plan::placement::{Candidate, InsufficientDatanodes, select_writable};
 use crate::plan::safemode::{self, Rule, Thresholds};
 use crate::plan::spread::FailureDomain;
@@ -39,7 +40,7 @@ use crate::status::Observations;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
 use crate::tables::operational_state;
-use crate::tables::switch::BackgroundService;
+use crate::tables::switch::{BackgroundService, BalancerLimits};
 
 /// Maximum time that safe mode waits for the containers of datanodes that have not reported.
 const SAFE_MODE_WAIT_MAX: Duration = Duration::from_secs(30 * 60);
@@ -62,6 +63,8 @@ pub(crate) struct RepairSettings {
     pub balancer_enabled: bool,
     /// A datanode is too full if its disk utilization exceeds the cluster's mean by this fraction.
     pub threshold: f64,
+    /// The limits of the balancer's iterations, if an admin has set any.
+    pub limits: Option<BalancerLimits>,
 }
 
 /// The shared state of a running SCM.
@@ -253,10 +256,13 @@ impl Scm {
         let view = self.log.view();
         let repair = BackgroundService::ReplicationManager.switch(&view).map_err(storage_error)?;
         let balance = BackgroundService::ContainerBalancer.switch(&view).map_err(storage_error)?;
+        let limits = balance.and_then(|switch| switch.limits);
+        let has_finished = limits.is_some_and(|limits| Phase::at(&limits, self.now_ms()) == Phase::Finished);
         Ok(RepairSettings {
             repair_enabled: repair.is_none_or(|switch| switch.enabled),
-            balancer_enabled: balance.map_or(self.config.balancer, |switch| switch.enabled),
+            balancer_enabled: balance.map_or(self.config.balancer, |switch| switch.enabled) && !has_finished,
             threshold: balance.and_then(|switch| switch.threshold).unwrap_or(self.config.balancer_threshold),
+            limits,
         })
     }
 

@@ -104,7 +104,7 @@ impl Caller {
         self.call(scm_request::Op::SetReplicationManager(request)).await.map(|_| ())
     }
     pub(crate) async fn set_balancer(&self, running: bool, threshold: Option<f64>) -> Result<()> {
-        let request = wire::SetContainerBalancer { running, threshold };
+        let request = wire::SetContainerBalancer { running, threshold, limits: None };
         self.call(scm_request::Op::SetContainerBalancer(request)).await.map(|_| ())
     }
     pub(crate) async fn report_failed(&self, container: u64, epoch: u32, failed: &[u8]) -> Result<wire::ContainerInfo> {

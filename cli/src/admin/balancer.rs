@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::scm::v1::{
-    ContainerBalancerReport, ContainerBalancerStatus, ReplicaMove, SetContainerBalancer,
+    BalancerLimits, ContainerBalancerReport, ContainerBalancerStatus, ReplicaMove, SetContainerBalancer,
 };
 use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
@@ -44,19 +44,26 @@ pub enum Command {
 // Apache Ozone's options for a balancer that works in iterations.
 #[derive(Args, Debug)]
 pub struct OzoneOptions {
-    #[arg(short, long, hide = true, allow_negative_numbers = true)]
+    /// Stop after this many iterations; below 1, continue until `stop`
+    #[arg(short, long, value_name = "COUNT", allow_negative_numbers = true)]
     iterations: Option<i32>,
-    #[arg(short = 'd', long, hide = true, alias = "maxDatanodesPercentageToInvolvePerIteration")]
+    /// Involve at most this share of the datanodes in an iteration, but at least two
+    #[arg(short = 'd', long, value_name = "PERCENT", alias = "maxDatanodesPercentageToInvolvePerIteration")]
     max_datanodes_percentage_to_involve_per_iteration: Option<u32>,
-    #[arg(short = 's', long, hide = true, alias = "maxSizeToMovePerIterationInGB")]
+    /// Start no further move in an iteration that has moved this much
+    #[arg(short = 's', long, value_name = "GIB", alias = "maxSizeToMovePerIterationInGB")]
     max_size_to_move_per_iteration_in_gb: Option<u32>,
-    #[arg(short = 'e', long, hide = true, alias = "maxSizeEnteringTargetInGB")]
+    /// Start no further move to a datanode that has received this much in an iteration
+    #[arg(short = 'e', long, value_name = "GIB", alias = "maxSizeEnteringTargetInGB")]
     max_size_entering_target_in_gb: Option<u32>,
-    #[arg(short = 'l', long, hide = true, alias = "maxSizeLeavingSourceInGB")]
+    /// Start no further move from a datanode that has given up this much in an iteration
+    #[arg(short = 'l', long, value_name = "GIB", alias = "maxSizeLeavingSourceInGB")]
     max_size_leaving_source_in_gb: Option<u32>,
-    #[arg(long, hide = true)]
+    /// Pause for this long between iterations [default: 3]
+    #[arg(long, value_name = "MINUTES")]
     balancing_iteration_interval_minutes: Option<u32>,
-    #[arg(long, hide = true, alias = "move-replication-timeout-minutes")]
+    /// Start moves for this long in each iteration [default: 65]
+    #[arg(long, value_name = "MINUTES", alias = "move-replication-timeout-minutes")]
     move_timeout_minutes: Vec<u32>,
     #[arg(long = "include-datanodes", hide = true,
           aliases = ["exclude-datanodes", "include-containers", "exclude-containers"])]
@@ -67,53 +74,53 @@ pub struct OzoneOptions {
 }
 
 impl OzoneOptions {
-    /// Warns about options that only pace the balancer, and rejects those that restrict which replicas it may move.
-    fn check(&self) -> Result<(), Usage> {
+    /// Returns the limits, if there are any. Rejects the options that restrict which replicas the balancer may move.
+    fn limits(&self) -> Result<Option<BalancerLimits>, Usage> {
         if !self.selections.is_empty() {
             let text = "the balancer cannot include or exclude datanodes or containers; remove --include-datanodes, \
                         --exclude-datanodes, --include-containers and --exclude-containers";
             return Err(Usage(text.into()));
         }
-        let limits = [
-            self.max_datanodes_percentage_to_involve_per_iteration,
-            self.max_size_to_move_per_iteration_in_gb,
-            self.max_size_entering_target_in_gb,
-            self.max_size_leaving_source_in_gb,
-            self.balancing_iteration_interval_minutes,
-        ];
-        if self.iterations.is_some() || limits.iter().any(Option::is_some) || !self.move_timeout_minutes.is_empty() {
-            print_stderr(
-                "warning: options for iterations are ignored; the balancer runs until `containerbalancer stop`",
-            );
-        }
-        Ok(())
+        let to_bytes = |gib: u32| u64::from(gib) << 30;
+        let limits = BalancerLimits {
+            started_ms: 0,
+            iterations: self.iterations.filter(|count| *count > 0).map(i32::unsigned_abs),
+            moving_minutes: self.move_timeout_minutes.iter().copied().max(),
+            pause_minutes: self.balancing_iteration_interval_minutes,
+            bytes: self.max_size_to_move_per_iteration_in_gb.map(to_bytes),
+            leaving_bytes: self.max_size_leaving_source_in_gb.map(to_bytes),
+            entering_bytes: self.max_size_entering_target_in_gb.map(to_bytes),
+            datanodes_percent: self.max_datanodes_percentage_to_involve_per_iteration,
+        };
+        Ok((limits != BalancerLimits::default()).then_some(limits))
     }
 }
 
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        if let Self::Start { ozone, .. } = &self {
-            ozone.check()?;
-        }
+        let limits = if let Self::Start { ozone, .. } = &self { ozone.limits()? } else { None };
         cluster.run(Manager::Scm, None, async |connection| {
             let scm = connection.client.scm()?;
             let mut status = ContainerBalancerStatus::default();
             match self {
                 Self::Start { threshold, dry_run: true, .. } => {
-                    status = ContainerBalancerStatus { plan: true, threshold: threshold.map(to_fraction) };
+                    status = ContainerBalancerStatus { plan: true, threshold: threshold.map(to_fraction), limits };
                 }
                 Self::Start { threshold, dry_run: false, .. } => {
-                    let request = SetContainerBalancer { running: true, threshold: threshold.map(to_fraction) };
+                    let request = SetContainerBalancer { running: true, threshold: threshold.map(to_fraction), limits };
                     scm.set_container_balancer(&connection.context(), request).await?;
                 }
                 Self::Stop => {
-                    let request = SetContainerBalancer { running: false, threshold: None };
+                    let request = SetContainerBalancer { running: false, threshold: None, limits: None };
                     scm.set_container_balancer(&connection.context(), request).await?;
                 }
                 Self::Status { verbose: _, history: _ } => {}
             }
             let report = scm.container_balancer_status(&connection.context(), status).await?;
+            if limits.is_some() && report.limits.is_none() {
+                print_stderr("warning: options for iterations are ignored until `ozone admin upgrade finalize`");
+            }
             Ok(output.show(&StatusJson::from(&report), || match self {
                 Self::Start { dry_run: true, .. } => describe_plan(&report),
                 Self::Start { .. } => format!("Container Balancer started successfully.\n{}", blocked_notice(&report)),
@@ -156,7 +163,24 @@ fn describe(report: &ContainerBalancerReport) -> String {
         ("completed moves", format!("{} replicas, {}", report.moved, render::bytes(report.moved_bytes))),
     ]);
     let moves = if report.moving.is_empty() { String::new() } else { format!("\n{}", table(&report.moving)) };
-    format!("ContainerBalancer is {state}.\n{}{pairs}{moves}", blocked_notice(report))
+    let limits = report.limits.as_ref().map(|limits| format!("It was started with {}.\n", as_options(limits)));
+    format!("ContainerBalancer is {state}.\n{}{}{pairs}{moves}", limits.unwrap_or_default(), blocked_notice(report))
+}
+
+/// Returns the options of `start` that set these limits.
+fn as_options(limits: &BalancerLimits) -> String {
+    let to_gib = |bytes: u64| bytes.div_ceil(1 << 30);
+    let options = [
+        ("-i", limits.iterations.map(u64::from)),
+        ("-d", limits.datanodes_percent.map(u64::from)),
+        ("-s", limits.bytes.map(to_gib)),
+        ("-e", limits.entering_bytes.map(to_gib)),
+        ("-l", limits.leaving_bytes.map(to_gib)),
+        ("--balancing-iteration-interval-minutes", limits.pause_minutes.map(u64::from)),
+        ("--move-timeout-minutes", limits.moving_minutes.map(u64::from)),
+    ];
+    let given: Vec<_> = options.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?))).collect();
+    given.join(" ")
 }
 
 fn table(moves: &[ReplicaMove]) -> String {

@@ -195,7 +195,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => container.clone().prop_map(|container| Step::MarkReported { container }),
         1 => (container.clone(), nodes()).prop_map(|(container, members)| Step::SetMembers { container, members }),
         1 => (prop::sample::select(vec![BackgroundService::ReplicationManager, BackgroundService::ContainerBalancer]), any::<bool>(), prop::option::of(0.01..=1.0))
-            .prop_map(|(work, runs, threshold)| Step::Switch { work, switch: Switch { enabled: runs, threshold } }),
+            .prop_map(|(work, runs, threshold)| Step::Switch { work, switch: Switch { enabled: runs, threshold, limits: None } }),
         4 => (any::<bool>(), container, prop_oneof![0..4u32, 0..60u32], prop_oneof![0..4u32, 0..30u32])
             .prop_map(|(repeat, container, first, count)| Step::Delete { repeat, container, first, count }),
         3 => (1..6u64, nodes()).prop_map(|(transaction, acked)| Step::Finish { transaction, acked }),

@@ -19,14 +19,15 @@ use crate::plan::replication::MissingReplica;
 use crate::plan::spread::{FailureDomain, count_colocated};
 use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::sequence::Sequence;
+use crate::tables::switch::BalancerLimits;
 
 /// LIMIT: maximum number of containers that a dry run checks.
 const DRY_RUN_CHECKS_MAX: usize = 50_000;
 /// LIMIT: concurrent moves are limited to one per datanode, or to this number if that is more.
 const MOVES_MIN: usize = 8;
 
-/// Returns the moves that the container balancer would start now with `threshold`, without starting them.
-pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
+/// Returns the moves that the container balancer would start now with these settings, without starting them.
+pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64, limits: Option<BalancerLimits>) -> Result<Moves> {
     let Some(leading) = scm.leadership.current() else {
         let text = "this SCM has only just become the leader; try again";
         return Err(Error::new(ErrorCode::Unavailable, text).with_retry(RetryClass::Same));
@@ -36,6 +37,7 @@ pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64) -> Result<M
     }
     let now = scm.env.clock.boot();
     let mut replicator = Replicator::new(scm.clone());
+    replicator.budget.renew(limits, scm.now_ms());
     replicator.moving = scm.replication_report.lock().moving.clone();
     {
         // Learn the tasks in flight from the datanodes' reports, as a new leader does.
@@ -100,6 +102,9 @@ impl Replicator {
                 self.moving.insert(container.id, moved);
                 started.insert(container.id, moved);
                 targets.task_started(to, &self.in_flight);
+                if reason == MoveReason::Overutilized {
+                    self.budget.spend(from, to, task.used);
+                }
             }
         }
         Ok(started)
@@ -142,6 +147,7 @@ impl Replicator {
                     let inbound = self.in_flight.inbound_bytes(candidate.id).saturating_add(task.used);
                     let added = inbound as f64 / candidate.capacity_of(media).max(1) as f64;
                     keeps_spread(candidate)
+                        && self.budget.allows(from, candidate.id, targets.nodes().len())
                         && candidate.utilization_on(media) + added <= targets.spreading.mean_utilization(media)
                 }
             };

@@ -39,6 +39,7 @@ use crate::core::Command;
 use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::Cause;
+use crate::plan::balancer_budget::Budget;
 use crate::plan::container_close::elapsed_ms;
 use crate::plan::outage::{Member, Outages};
 use crate::plan::placement::{Candidate, Policy, spread_rank};
@@ -81,6 +82,7 @@ pub(super) struct Replicator {
     pub term: u64,
     pub in_flight: InFlight,
     pub moving: Moves,
+    pub budget: Budget,
     merges: Merges,
     /// The time since which replication of each container has been deferred. Entries expire.
     catching_up: BTreeMap<ContainerId, Duration>,
@@ -113,6 +115,7 @@ impl Replicator {
             term: 0,
             in_flight,
             moving,
+            budget: Budget::default(),
             merges,
             catching_up,
             repair_queue,
@@ -354,6 +357,7 @@ impl Replicator {
         self.moving = std::mem::take(&mut result.moving);
         self.start_replication(leading, now, tasks_max, targets, result)?;
         result.move_candidates.retain(|(reason, ..)| settings.balancer_enabled || *reason != MoveReason::Overutilized);
+        self.budget.renew(settings.limits, self.scm.now_ms());
         let started = self.relocate(targets, result, |replicator, task, missing, to| {
             replicator.send_replicate(leading, now, task, missing, to)
         })?;

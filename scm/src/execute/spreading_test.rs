@@ -25,6 +25,7 @@ use crate::plan::spread_test::{best_level, level, replication, topology};
 use crate::scm::{RepairSettings, Scm};
 use crate::tables::container::Container;
 use crate::tables::node::Node;
+use crate::tables::switch::BalancerLimits;
 use crate::test_support::{config, empty_report, secret};
 
 const GIB: u64 = 1 << 30;
@@ -117,8 +118,8 @@ impl Model {
     fn check(&self) -> (CheckResult, Targets) {
         self.report();
         let scm = &self.replicator.scm;
-        let (now, settings) =
-            (scm.env.clock.boot(), RepairSettings { repair_enabled: true, balancer_enabled: true, threshold: 0.1 });
+        let now = scm.env.clock.boot();
+        let settings = RepairSettings { repair_enabled: true, balancer_enabled: true, threshold: 0.1, limits: None };
         let targets = Targets::new(scm.candidates(&[]).unwrap(), &self.replicator.in_flight, 1);
         let mut view =
             ClusterView::new(scm, LeaderTerm { term: 1, since: now }, now, settings, targets.nodes()).unwrap();
@@ -269,6 +270,22 @@ fn balancing_keeps_the_spread_and_the_media() {
     model.ssds.push(2);
     model.settle();
     assert_eq!(model.members(), [2, 3]);
+}
+
+#[test]
+fn a_spent_budget_delays_balancing_but_no_other_move() {
+    let limits = Some(BalancerLimits { bytes: Some(1), ..Default::default() });
+    let mut model = Model::new(Replication::THREE, hosts(&[1; 8]), &[0, 1, 2]);
+    model.fuller = vec![0, 1];
+    model.replicator.budget.renew(limits, 0);
+    model.settle();
+    assert_eq!(model.copies.len(), 1);
+    model.overfilled = vec![2];
+    model.settle();
+    assert_eq!(model.copies.len(), 2);
+    model.replicator.budget.renew(limits, 70 * 60_000);
+    model.settle();
+    assert!(model.members().iter().all(|member| *member > 2), "{:?}", model.members());
 }
 
 #[test]

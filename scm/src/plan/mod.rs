@@ -6,6 +6,7 @@ pub mod adoption;
 mod adoption_test;
 pub mod allocation;
 pub mod availability;
+pub mod balancer_budget;
 pub mod compare;
 pub mod container_close;
 pub mod decommission;

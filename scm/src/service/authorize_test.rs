@@ -83,7 +83,7 @@ fn operations() -> Vec<(String, Vec<u8>)> {
     }
     // The required caller of these depends on a field.
     let describe = Op::Group(GroupCommand::DESCRIBE);
-    let plan = Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: None });
+    let plan = Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: None, limits: None });
     let disk =
         |action: wire::DiskAction| Op::ManageDisk(wire::ManageDisk { action: action.into(), ..Default::default() });
     let (list, remove) = (disk(wire::DiskAction::List), disk(wire::DiskAction::Remove));

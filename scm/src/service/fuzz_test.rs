@@ -112,8 +112,8 @@ fn samples() -> Vec<Op> {
         Op::CheckReplication(wire::CheckReplication { replication: "EC/rs-3-2-1024k".into() }),
         Op::ReplicationStatus(wire::ReplicationStatus {}),
         Op::SetReplicationManager(wire::SetReplicationManager { running: false }),
-        Op::SetContainerBalancer(wire::SetContainerBalancer { running: true, threshold: Some(0.25) }),
-        Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: Some(0.5) }),
+        Op::SetContainerBalancer(wire::SetContainerBalancer { running: true, threshold: Some(0.25), limits: None }),
+        Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: Some(0.5), limits: None }),
     ]
 }
 

@@ -13,11 +13,11 @@ use crate::execute::relocation::balancer_dry_run;
 use crate::executor::address;
 use crate::plan::placement::{mean_utilization, utilizations};
 use crate::scm::{Scm, storage_error};
-use crate::tables::node;
 use crate::tables::switch::{BackgroundService, Switch};
+use crate::tables::{BALANCER_LIMITS_LAYOUT, node};
 
 pub(super) async fn set_replication_manager(scm: &Scm, request: &wire::SetReplicationManager) -> Result<()> {
-    let switch = Switch { enabled: request.running, threshold: None };
+    let switch = Switch { enabled: request.running, threshold: None, limits: None };
     scm.log
         .propose(None, Command::SetSwitch { service: BackgroundService::ReplicationManager, switch })
         .await
@@ -25,11 +25,18 @@ pub(super) async fn set_replication_manager(scm: &Scm, request: &wire::SetReplic
 }
 
 pub(super) async fn set_container_balancer(scm: &Scm, request: &wire::SetContainerBalancer) -> Result<()> {
-    let switch = Switch { enabled: request.running, threshold: validate_threshold(request.threshold)? };
+    // Release 0.2 ignores the limits, so they are no reason to refuse the request. The status shows whether they apply.
+    let can_store_limits = scm.log.layout().map_err(storage_error)? >= BALANCER_LIMITS_LAYOUT;
+    let limits = starting_now(scm, request.limits).filter(|_| can_store_limits);
+    let switch = Switch { enabled: request.running, threshold: validate_threshold(request.threshold)?, limits };
     scm.log
         .propose(None, Command::SetSwitch { service: BackgroundService::ContainerBalancer, switch })
         .await
         .map(|_| ())
+}
+
+fn starting_now(scm: &Scm, limits: Option<wire::BalancerLimits>) -> Option<wire::BalancerLimits> {
+    limits.map(|limits| wire::BalancerLimits { started_ms: scm.now_ms(), ..limits })
 }
 
 /// Validates a balancer threshold that an admin requested.
@@ -50,7 +57,8 @@ pub(super) async fn balancer_status(
     let requested = validate_threshold(request.threshold)?;
     let settings = scm.repair_settings().await?;
     let threshold = requested.unwrap_or(settings.threshold);
-    let planned = if request.plan { balancer_dry_run(scm, threshold).await? } else { Moves::new() };
+    let limits = if request.plan { starting_now(scm, request.limits) } else { settings.limits };
+    let planned = if request.plan { balancer_dry_run(scm, threshold, limits).await? } else { Moves::new() };
     let (mut moving, (moved, moved_bytes)) = {
         let report = scm.replication_report.lock();
         (report.moving.clone(), report.moved)
@@ -69,6 +77,7 @@ pub(super) async fn balancer_status(
         replication_stopped: !settings.repair_enabled,
         moved,
         moved_bytes,
+        limits,
     })
 }
 

@@ -133,7 +133,7 @@ async fn admin_can_preview_start_and_stop_balancer() {
     for node in &mut nodes {
         node.close(&[container]).await;
     }
-    let plan = |threshold| wire::ContainerBalancerStatus { plan: true, threshold };
+    let plan = |threshold| wire::ContainerBalancerStatus { plan: true, threshold, limits: None };
     wait_until("a move is planned", || async { !admin.balancer(plan(None)).await.planned.is_empty() }).await;
     wait_until("the container is checked", || async { admin.replication().await.healthy == 1 }).await;
     let report = admin.balancer(plan(None)).await;

@@ -28,6 +28,8 @@ pub const LAYOUT: u32 = 3;
 pub const RECOVERY_EVIDENCE_LAYOUT: u32 = 3;
 /// The layout version from which datanodes store their disks' serial numbers, and hosts a copy of their settings.
 pub const HOST_FILES_LAYOUT: u32 = 3;
+/// The layout version from which the balancer's switch has limits.
+pub const BALANCER_LIMITS_LAYOUT: u32 = 3;
 
 /// The SCM's tables and the options with which the store opens them.
 pub const TABLES: [(Table, TableOptions); 9] = [
@@ -119,7 +121,7 @@ mod tests {
         let maintenance = OperationalState::InMaintenance(1_700_000_000_000);
         assert_eq!(maintenance.encode().unwrap(), example("node_operation value"));
         assert_eq!(OperationalState::decode(&example("node_operation value")).unwrap(), maintenance);
-        let switch = Switch { enabled: true, threshold: Some(0.25) };
+        let switch = Switch { enabled: true, threshold: Some(0.25), limits: None };
         assert_eq!(switch.encode(), example("switch value"), "{}", hex(&switch.encode()));
         assert_eq!(Switch::decode(&example("switch value")).unwrap(), switch);
         let mut settings = settings::Settings { version: 7, values: Vec::new(), has_defaults: true };

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Read, Result, Table};
+pub use ozone_proto::scm::v1::BalancerLimits;
 use prost::Message;
 
 use super::corrupt;
@@ -26,6 +27,8 @@ pub struct Switch {
     /// For the balancer, the fraction of its capacity by which a datanode must be fuller than the mean before replicas
     /// are moved off it. `None` uses the configured value.
     pub threshold: Option<f64>,
+    /// For the balancer, the limits of its iterations.
+    pub limits: Option<BalancerLimits>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -34,6 +37,8 @@ struct Stored {
     enabled: bool,
     #[prost(double, optional, tag = "2")]
     threshold: Option<f64>,
+    #[prost(message, optional, tag = "3")]
+    limits: Option<BalancerLimits>,
 }
 
 impl BackgroundService {
@@ -56,12 +61,12 @@ impl Switch {
     }
 
     pub(super) fn encode(self) -> Vec<u8> {
-        Stored { enabled: self.enabled, threshold: self.threshold }.encode_to_vec()
+        Stored { enabled: self.enabled, threshold: self.threshold, limits: self.limits }.encode_to_vec()
     }
 
     /// Decodes a stored row.
     pub fn decode(value: &[u8]) -> Result<Self> {
-        let Stored { enabled: runs, threshold } = Stored::decode(value).map_err(|e| corrupt(SWITCHES, e))?;
-        Ok(Self { enabled: runs, threshold })
+        let Stored { enabled, threshold, limits } = Stored::decode(value).map_err(|e| corrupt(SWITCHES, e))?;
+        Ok(Self { enabled, threshold, limits })
     }
 }

@@ -26,7 +26,10 @@ rows! {
     deleted_block::Deletion { transaction containers }
     deleted_block::Range { first count }
     packing::Packing { container packed next is_written excluded_through deleted deleted_since_ms }
-    switch::Switch { enabled threshold }
+    switch::Switch { enabled threshold limits }
+    switch::BalancerLimits {
+        started_ms iterations moving_minutes pause_minutes bytes leaving_bytes entering_bytes datanodes_percent
+    }
     settings::Settings { version values has_defaults }
     settings::Setting { name value is_default }
     security::Secrets { roots keys }

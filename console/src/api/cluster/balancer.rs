@@ -95,7 +95,7 @@ struct PlanQuery {
 #[utoipa::path(get, path = "/balancer/plan", tag = "cluster", params(PlanQuery), security(("admin" = [])),
     responses((status = 200, description = "The balancer's state with the planned moves", body = Balancer)))]
 async fn plan_balancer(state: State, admin: Admin, Query(query): Query<PlanQuery>) -> Result<Json<Balancer>, ApiError> {
-    status(&state, &admin, ContainerBalancerStatus { plan: true, threshold: query.threshold }).await
+    status(&state, &admin, ContainerBalancerStatus { plan: true, threshold: query.threshold, limits: None }).await
 }
 
 /// A request to start or stop the balancer.
@@ -119,6 +119,10 @@ async fn set_balancer(
     admin: Admin,
     Json(BalancerChange { running, threshold }): Json<BalancerChange>,
 ) -> Result<Json<Balancer>, ApiError> {
-    state.client.scm()?.set_container_balancer(&admin.context(), SetContainerBalancer { running, threshold }).await?;
+    state
+        .client
+        .scm()?
+        .set_container_balancer(&admin.context(), SetContainerBalancer { running, threshold, limits: None })
+        .await?;
     status(&state, &admin, ContainerBalancerStatus::default()).await
 }
