@@ -121,6 +121,7 @@ pub async fn move_from_local(shell: &FsShell, args: &PutArgs) -> Result<ExitCode
         return Err(Usage("stdin (`-`) cannot be moved; use -put".into()).into());
     }
     let mut failures = Failures::default();
+    // Even with -t, sources move in turn. Two directories of one name could otherwise overwrite each other's files.
     for path in from {
         // Without a trailing slash, a symbolic link is recognized as one.
         let source: std::path::PathBuf = local(path).components().collect();

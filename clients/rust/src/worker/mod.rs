@@ -96,6 +96,9 @@ fn log_report_failure(error: &Error) {
     if error.code == ErrorCode::NotSupported || error.retry != RetryClass::Never {
         tracing::debug!(%error, "failed to report background work");
     } else if let Some(suppressed) = WARNINGS.pass() {
-        tracing::warn!(%error, suppressed, "failed to report background work; conversions and transitions may not progress");
+        tracing::warn!(
+            %error, suppressed,
+            "failed to report background work; conversions and transitions may not progress"
+        );
     }
 }
