@@ -205,8 +205,7 @@ impl Command {
         | Self::Tenant(tenant::Tenant { output, .. }) = &mut self
         {
             let leaf = names.last().unwrap_or(&"");
-            let format = std::env::var_os(render::OUTPUT_VARIABLE).filter(|_| !apache::is_selected());
-            output.apply_default(leaf, format.as_deref())?;
+            output.apply_default(leaf, std::env::var_os(render::OUTPUT_VARIABLE).as_deref())?;
         }
         match self {
             Self::Dev(args) => dev::run(&args),

@@ -22,7 +22,7 @@ pub const OUTPUT_VARIABLE: &str = "OZONE_OUTPUT";
 /// `eval "$(ozone s3 getsecret -e)"` works with any value.
 const JSON_BY_VARIABLE: [&str; 6] = ["list", "info", "show", "getacl", "checksum", "listDiff"];
 
-/// Writes a command's output to stdout, in the format that `--json` selects.
+/// Writes a command's output to stdout, in the format that `--json` and `OZONE_COMPAT` select.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Output {
     /// Print the output as JSON; `list` and `info` also do so if OZONE_OUTPUT=json is set
@@ -31,10 +31,13 @@ pub struct Output {
     /// Whether the command prints no text, as in Apache Ozone.
     #[arg(skip)]
     pub is_silent: bool,
+    /// Whether the command prints Apache Ozone's text and JSON instead of O3's.
+    #[arg(skip = apache::is_selected())]
+    pub is_apache: bool,
 }
 
-/// The output of a command that has no `--json` option.
-pub const TEXT_OUTPUT: Output = Output::new(false);
+/// The output of a command that has no `--json` option, and only one text.
+pub const TEXT_OUTPUT: Output = Output { json: false, is_silent: false, is_apache: false };
 
 /// The heading and alignment of a table column.
 #[derive(Clone, Copy, Debug)]
@@ -47,16 +50,17 @@ pub enum Column {
 
 impl Output {
     /// Returns the output of a command that has its own `--json` option.
-    pub const fn new(json: bool) -> Self {
-        Self { json, is_silent: false }
+    pub fn new(json: bool) -> Self {
+        Self { json, is_silent: false, is_apache: apache::is_selected() }
     }
 
     /// Applies `value`, the value of [`OUTPUT_VARIABLE`], to the command whose innermost subcommand is `command`.
+    /// Apache Ozone's rendering ignores it.
     ///
     /// # Errors
     /// Fails if the value is not a known format.
     pub fn apply_default(&mut self, command: &str, value: Option<&OsStr>) -> Result<(), Usage> {
-        let value = value.unwrap_or_default().to_string_lossy();
+        let value = value.filter(|_| !self.is_apache).unwrap_or_default().to_string_lossy();
         match value.to_ascii_lowercase().as_str() {
             "" | "text" => {}
             "json" => self.json |= JSON_BY_VARIABLE.contains(&command),
@@ -74,7 +78,7 @@ impl Output {
     pub fn show<T: Serialize>(self, value: &T, to_text: impl FnOnce() -> String) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
-            match apache::is_selected() {
+            match self.is_apache {
                 true => apache::json::write(&mut out, value)?,
                 false => serde_json::to_writer_pretty(&mut out, value)?,
             }
@@ -85,11 +89,27 @@ impl Output {
             if text.is_empty() || text.ends_with('\n') { Ok(()) } else { writeln!(out) }
         }
     }
+
+    /// Like [`Self::show`], for a result that has the same JSON in Apache Ozone, but another text.
+    pub fn show_either<T: Serialize>(
+        self,
+        value: &T,
+        own_text: impl FnOnce() -> String,
+        apache_text: impl FnOnce() -> String,
+    ) -> io::Result<()> {
+        self.show(value, || if self.is_apache { apache_text() } else { own_text() })
+    }
+
+    /// Returns an empty JSON array with this output's layout.
+    pub const fn json_list(self) -> JsonList {
+        JsonList { is_apache: self.is_apache, has_items: false }
+    }
 }
 
 /// A JSON array that is written item by item.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct JsonList {
+    is_apache: bool,
     has_items: bool,
 }
 
@@ -103,7 +123,7 @@ impl JsonList {
     pub fn item(&mut self, out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
         out.write_all(self.separators()[usize::from(self.has_items)].as_bytes())?;
         self.has_items = true;
-        if apache::is_selected() { apache::json::write(out, value) } else { Ok(serde_json::to_writer(out, value)?) }
+        if self.is_apache { apache::json::write(out, value) } else { Ok(serde_json::to_writer(out, value)?) }
     }
 
     /// Writes the closing bracket.
@@ -112,7 +132,7 @@ impl JsonList {
     }
 
     fn separators(&self) -> [&'static str; 3] {
-        match apache::is_selected() {
+        match self.is_apache {
             true => apache::json::LIST_SEPARATORS,
             false => ["\n  ", ",\n  ", if self.has_items { "\n" } else { "" }],
         }
@@ -244,7 +264,7 @@ mod tests {
             (true, "list", Some("text"), Some(true)),
             (true, "create", Some("yaml"), None),
         ] {
-            let mut output = Output::new(json);
+            let mut output = Output { json, ..TEXT_OUTPUT };
             let actual = output.apply_default(command, value.map(OsStr::new)).ok().map(|()| output.json);
             assert_eq!(actual, expected, "{command} {value:?}");
         }
@@ -253,7 +273,7 @@ mod tests {
     #[test]
     fn json_list_is_valid_for_any_length() {
         for count in 0..3 {
-            let (mut out, mut list) = (Vec::new(), JsonList::default());
+            let (mut out, mut list) = (Vec::new(), TEXT_OUTPUT.json_list());
             list.begin(&mut out).unwrap();
             for i in 0..count {
                 list.item(&mut out, &i).unwrap();
@@ -262,6 +282,22 @@ mod tests {
             let parsed: Vec<u32> = serde_json::from_slice(&out).unwrap();
             assert_eq!(parsed, (0..count).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn apache_output_has_its_own_list_layout_and_ignores_the_variable() {
+        let mut output = Output { is_apache: true, ..TEXT_OUTPUT };
+        for value in ["json", "yaml"] {
+            output.apply_default("list", Some(OsStr::new(value))).unwrap();
+            assert!(!output.json);
+        }
+        let mut out = Vec::new();
+        let mut list = output.json_list();
+        list.begin(&mut out).unwrap();
+        list.item(&mut out, &1).unwrap();
+        list.item(&mut out, &serde_json::json!({ "a": 2 })).unwrap();
+        list.end(&mut out).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "[ 1, {\n  \"a\" : 2\n} ]\n");
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl Tenant {
             }),
             Command::List => cluster.run(Manager::Om, None, async |connection| {
                 let names: Vec<String> = list_tenants(&connection).await?;
-                let json = if apache::is_selected() { apache::shell::tenants(&names) } else { json!(names) };
+                let json = if output.is_apache { apache::shell::tenants(&names) } else { json!(names) };
                 Ok(output.show(&json, || names.iter().map(|name| format!("{name}\n")).collect())?)
             }),
             Command::Linkbucket(link) => link.run(&cluster, output),
@@ -237,12 +237,12 @@ impl User {
             Self::GetSecret { access_id, export } => show_secret(
                 output,
                 &change_user(&access_id, TenantUserChange::GetTenantSecret, String::new())?,
-                export || apache::is_selected(),
+                export || output.is_apache,
             ),
             Self::SetSecret { access_id, secret } => show_secret(
                 output,
                 &change_user(&access_id, TenantUserChange::SetTenantSecret, secret)?,
-                apache::is_selected(),
+                output.is_apache,
             ),
             Self::Revoke { access_id } => {
                 change_user(&access_id, TenantUserChange::RevokeUser, String::new())?;
@@ -321,7 +321,7 @@ fn print_users(
     users: impl IntoIterator<Item = om::Identity>,
 ) -> std::io::Result<()> {
     let users: Vec<_> = users.into_iter().map(|user| TenantUserJson::new(&user.name, user.role())).collect();
-    if apache::is_selected() {
+    if output.is_apache {
         return apache::shell::tenant_users(output, user, &users);
     }
     output.show(&users, || {

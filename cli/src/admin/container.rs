@@ -20,7 +20,7 @@ use super::IgnoredArgs;
 use crate::apache::{self, admin::container as ozone};
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
-use crate::render::{self, Column, JsonList, Output};
+use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone admin container`.
 #[derive(Subcommand, Debug)]
@@ -145,12 +145,12 @@ pub fn parse_container_id(text: &str) -> Result<ContainerId, String> {
 }
 
 /// Parses a list of container IDs. The error names all invalid ones.
-fn parse_container_ids(mut words: Vec<String>) -> Result<Vec<ContainerId>> {
+fn parse_container_ids(mut words: Vec<String>, output: Output) -> Result<Vec<ContainerId>> {
     super::expand_stdin(&mut words)?;
     words.iter().map(|word| parse_container_id(word)).collect::<Result<_, _>>().map_err(|reason| {
         let invalid: Vec<_> =
             words.iter().map(String::as_str).filter(|word| parse_container_id(word).is_err()).collect();
-        let text = match apache::is_selected() {
+        let text = match output.is_apache {
             true => ozone::invalid_ids(&invalid),
             false => format!("invalid value '{}': {reason}", invalid.join("', '")),
         };
@@ -163,7 +163,9 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let manager = if matches!(self, Self::Keys { .. }) { Manager::Om } else { Manager::Scm };
         let ids = match &self {
-            Self::Info { containers } | Self::Reconcile { containers, .. } => parse_container_ids(containers.clone())?,
+            Self::Info { containers } | Self::Reconcile { containers, .. } => {
+                parse_container_ids(containers.clone(), output)?
+            }
             _ => Vec::new(),
         };
         cluster.run(manager, None, async |connection| match self {
@@ -178,7 +180,7 @@ impl Command {
                 let request = ReconcileContainers { containers: ids.iter().map(|id| id.get()).collect() };
                 connection.client.scm()?.reconcile_containers(&connection.context(), request).await?;
                 for id in ids {
-                    output.line(match apache::is_selected() {
+                    output.line(match output.is_apache {
                         true => ozone::reconcile_started(id.get()),
                         false => {
                             format!("reconciliation of container {id} started; check it with `reconcile --status`")
@@ -212,8 +214,7 @@ impl Command {
                     .close_containers(&connection.context(), CloseContainers { containers })
                     .await?;
                 let json: Vec<_> = found.containers.iter().map(ContainerJson::from).collect();
-                let text = || if apache::is_selected() { String::new() } else { format_table(&found.containers) };
-                Ok(output.show(&json, text)?)
+                Ok(output.show_either(&json, || format_table(&found.containers), String::new)?)
             }
         })
     }
@@ -244,9 +245,9 @@ async fn print_reconcile_status(connection: &Connection, output: Output, ids: &[
             ozone: ozone::fields(container),
         })
         .collect();
-    if apache::is_selected() {
+    if output.is_apache {
         let (open, closed): (Vec<_>, Vec<_>) = statuses.iter().partition(|status| status.ozone["open"] == true);
-        Output::new(true).show(&ozone::reconcile_status(serde_json::to_value(closed)?), String::new)?;
+        Output { json: true, ..output }.show(&ozone::reconcile_status(serde_json::to_value(closed)?), String::new)?;
         let open: Vec<_> = open.iter().map(|status| status.id.to_string()).collect();
         anyhow::ensure!(open.is_empty(), "open containers have no checksums to compare: {}", open.join(" "));
         return Ok(());
@@ -292,10 +293,10 @@ pub(super) async fn fetch_page(
 async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Result<()> {
     let mut remaining = if args.all { u64::MAX } else { args.count };
     // Apache Ozone always prints JSON, and includes the container that `--start` names.
-    let output = Output::new(output.json || apache::is_selected());
-    let mut after = args.start.saturating_sub(apache::is_selected().into());
+    let output = Output { json: output.json || output.is_apache, ..output };
+    let mut after = args.start.saturating_sub(output.is_apache.into());
     let mut out = io::BufWriter::new(io::stdout());
-    let mut json = JsonList::default();
+    let mut json = output.json_list();
     let mut more = true;
     let mut first = true;
     while more && remaining > 0 {
@@ -324,7 +325,7 @@ async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Resul
     }
     out.flush()?;
     if more {
-        let start = after + u64::from(apache::is_selected());
+        let start = after + u64::from(output.is_apache);
         print_stderr(format_args!("output truncated: use --all, or continue with --start {start}"));
     }
     Ok(())
@@ -385,7 +386,7 @@ pub(super) fn format_counts(status: &ReplicationReport) -> String {
 async fn report(connection: &Connection, output: Output) -> Result<()> {
     let status = connection.client.scm()?.replication_status(&connection.context(), ReplicationStatus {}).await?;
     let now_ms = SystemClock.now_ms();
-    if apache::is_selected() && !output.json {
+    if output.is_apache && !output.json {
         return Ok(output.line(ozone::report(&status, &stats(&status), now_ms).trim_end())?);
     }
     let ozone = ozone::report_fields(&status, now_ms);
@@ -438,10 +439,10 @@ async fn fetch(connection: &Connection, ids: &[ContainerId]) -> Result<Vec<Conta
 async fn info(connection: &Connection, output: Output, ids: &[ContainerId], verbose: bool) -> Result<()> {
     let found = fetch(connection, ids).await?;
     let json: Vec<_> = found.iter().map(|one| ContainerJson { ozone: ozone::info_fields(one), ..one.into() }).collect();
-    let describe = |one| if apache::is_selected() { ozone::info(one, verbose) } else { describe(one) };
+    let describe = |one| if output.is_apache { ozone::info(one, verbose) } else { describe(one) };
     let text = || found.iter().map(describe).collect::<Vec<_>>().join("\n");
     match &json[..] {
-        [only] if apache::is_selected() => Ok(output.show(only, text)?),
+        [only] if output.is_apache => Ok(output.show(only, text)?),
         _ => Ok(output.show(&json, text)?),
     }
 }

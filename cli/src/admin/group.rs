@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::time;
-use crate::apache::{self, admin::managers as ozone};
+use crate::apache::admin::managers as ozone;
 use crate::connect::Manager;
 use crate::render::{self, Column, Output};
 
@@ -89,7 +89,7 @@ pub async fn run(
     let send = async |command| send(GroupCommand { command: Some(command) }).await;
     let mut group = send(GroupRequest::Describe(Empty {})).await?;
     match command {
-        Command::Roles { table } if apache::is_selected() => {
+        Command::Roles { table } if output.is_apache => {
             let members = group.members.iter().map(|one| (format_hex(one.id), one.address.as_str(), role(one)));
             return Ok(ozone::show_roles(output, manager, &Vec::from_iter(members), table)?);
         }
@@ -108,7 +108,7 @@ pub async fn run(
         Command::Transfer { to, .. } => {
             let next = to.as_ref().map_or_else(|| choose_successor(&group), |to| find_member(&group, to))?;
             group = transfer(&send, next).await?;
-            if apache::is_selected() && !output.json {
+            if output.is_apache && !output.json {
                 return Ok(output.line(ozone::transferred(to.as_deref()))?);
             }
         }

@@ -11,7 +11,7 @@ use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use crate::address::Address;
-use crate::apache::{self, admin::managers as ozone};
+use crate::apache::admin::managers as ozone;
 use crate::connect::{ClusterArgs, Connection};
 use crate::fs;
 use crate::render::{self, Column, Output};
@@ -130,7 +130,7 @@ impl List {
         let is_truncated = files.len() > self.limit as usize;
         files.truncate(self.limit as usize);
         let next = files.last().filter(|_| is_truncated).map(|last| format!("{}/{}", last.bucket_id, last.lease));
-        if apache::is_selected() {
+        if output.is_apache {
             let (json, text) = ozone::open_files(&files, &self.prefix.text, self.limit, next.as_deref());
             return Ok(output.show(&json, || text)?);
         }
@@ -180,7 +180,7 @@ impl Lease {
         let (bucket, path) = address.require_key()?;
         let request = om::RecoverLease { bucket: Some(bucket), path: path.to_shared() };
         let outcome = connection.client.recover_lease(&connection.context(), request).await;
-        if apache::is_selected() {
+        if output.is_apache {
             return Ok(output.line(ozone::lease_recovery(&text, outcome.map(drop))?)?);
         }
         outcome?;

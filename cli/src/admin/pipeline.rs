@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::IgnoredArgs;
 use super::container::{self, ReplicationFilter, State};
-use crate::apache::{self, admin::container as ozone};
+use crate::apache::admin::container as ozone;
 use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
@@ -109,7 +109,7 @@ impl Command {
         cluster.run(Manager::Scm, None, async |connection| {
             let wants_open = state.is_none_or(|state| state.eq_ignore_ascii_case("OPEN"));
             let pipelines = if wants_open { fetch(&connection, &filter).await? } else { Vec::new() };
-            if apache::is_selected() {
+            if output.is_apache {
                 let json: Vec<_> = pipelines.iter().map(ozone::pipeline_json).collect();
                 return Ok(output.show(&json, || ozone::pipelines(&pipelines))?);
             }

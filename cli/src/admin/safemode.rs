@@ -9,7 +9,7 @@ use ozone_common::config::TimeSpan;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::apache;
+use crate::apache::admin::managers as ozone;
 use crate::connect::{self, ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
 
@@ -43,7 +43,7 @@ impl Command {
         cluster.run(Manager::Scm, None, async |connection| match self {
             Self::Status { verbose } => {
                 let reply = fetch_status(&connection).await?;
-                Ok(output.show(&SafeModeJson::from(&reply), || describe(&reply, verbose))?)
+                show(output, &reply, verbose)
             }
             Self::Exit => {
                 let reply = connection.client.scm()?.exit_safe_mode(&connection.context(), ExitSafeMode {}).await?;
@@ -51,7 +51,7 @@ impl Command {
             }
             Self::Wait { limit } => {
                 let reply = wait(&connection, connect::deadline(limit)).await?;
-                output.show(&SafeModeJson::from(&reply), || describe(&reply, false))?;
+                show(output, &reply, false)?;
                 if reply.in_safe_mode {
                     bail!("timed out: the SCM is still in safe mode after {limit}");
                 }
@@ -75,14 +75,18 @@ async fn wait(connection: &Connection, deadline: Instant) -> Result<SafeModeRepl
     }
 }
 
+fn show(output: Output, reply: &SafeModeReply, verbose: bool) -> Result<()> {
+    let apache_text = || headline(reply) + &ozone::safe_mode_rules(&reply.rules, verbose);
+    Ok(output.show_either(&SafeModeJson::from(reply), || describe(reply, verbose), apache_text)?)
+}
+
+fn headline(reply: &SafeModeReply) -> String {
+    if reply.in_safe_mode { "SCM is in safe mode.\n" } else { "SCM is out of safe mode.\n" }.to_owned()
+}
+
 fn describe(reply: &SafeModeReply, verbose: bool) -> String {
-    let mut text = match reply.in_safe_mode {
-        true => "SCM is in safe mode.\n".to_owned(),
-        false => "SCM is out of safe mode.\n".to_owned(),
-    };
-    if apache::is_selected() {
-        text += &apache::admin::managers::safe_mode_rules(&reply.rules, verbose);
-    } else if verbose || reply.in_safe_mode {
+    let mut text = headline(reply);
+    if verbose || reply.in_safe_mode {
         let columns = [Column::Text("RULE"), Column::Text("MET"), Column::Text("STATE")];
         text.push_str(&render::table(
             &columns,

@@ -14,6 +14,9 @@ use crate::exit::Usage;
 const VARIABLE: &str = "OZONE_COMPAT";
 
 /// Returns whether commands print Apache Ozone's text and exit with its codes.
+///
+/// A command that prints through [`crate::render::Output`] asks that instead. This function is for the differences in
+/// options, behaviour and errors, and for `ozone fs`.
 pub fn is_selected() -> bool {
     std::env::var_os(VARIABLE).is_some_and(|value| value.eq_ignore_ascii_case("ozone"))
 }

@@ -12,7 +12,7 @@ use crate::tenant::TenantUserJson;
 /// Selects JSON for the commands for which Ozone prints it, and no text for those for which it prints nothing.
 pub fn adjust(output: &mut Output, command: &[&str], is_verbose: bool) {
     match command {
-        _ if !super::is_selected() => {}
+        _ if !output.is_apache => {}
         ["sh", "user", "info" | "list"] => {}
         ["sh", _, "info" | "list" | "update" | "getacl" | "checksum" | "listDiff"] => output.json = true,
         ["sh", "volume" | "bucket", "create" | "link"] | ["tenant", "linkbucket"] if is_verbose => output.json = true,
@@ -42,7 +42,7 @@ impl Report<'_> {
     /// Prints Ozone's line if its rendering is selected, and otherwise O3's `own`.
     pub fn print_or(self, output: Output, own: impl fmt::Display) -> io::Result<()> {
         match self {
-            _ if !super::is_selected() => output.line(own),
+            _ if !output.is_apache => output.line(own),
             Self::VolumeDeleted(name) => output.line(format_args!("Volume {name} is deleted")),
             Self::BucketDeleted(name) => output.line(format_args!("Bucket {name} is deleted")),
             Self::KeyDeleted([]) => Ok(()),

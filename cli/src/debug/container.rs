@@ -11,7 +11,7 @@ use ozone_server::inspect::{ReplicaInspection, inspect_replica, list_replicas};
 
 use crate::admin::parse_container_id;
 use crate::exit;
-use crate::render::{self, Column, JsonList, Output};
+use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone debug container`.
 #[derive(Subcommand, Debug)]
@@ -37,7 +37,7 @@ impl Command {
     pub fn run(self, output: Output) -> Result<ExitCode> {
         let Self::Inspect { volume, containers, blocks } = self;
         let containers = list_replicas(&volume, &containers)?;
-        let mut list = JsonList::default();
+        let mut list = output.json_list();
         let mut damaged = 0;
         if output.json {
             list.begin(&mut io::stdout())?;

@@ -10,7 +10,7 @@ use ozone_common::telemetry::print_stderr;
 use ozone_server::ldb::{Database, KeyRange, parse_key};
 
 use crate::exit::Usage;
-use crate::render::{JsonList, Output};
+use crate::render::Output;
 
 /// The arguments of `ozone debug ldb`.
 #[derive(Args, Debug)]
@@ -71,7 +71,7 @@ impl Ldb {
             return Ok(writeln!(io::stdout(), "{}", database.count(&table, &range)?)?);
         }
         let mut out = io::BufWriter::new(io::stdout().lock());
-        let mut list = JsonList::default();
+        let mut list = output.json_list();
         database.require_table(&table)?;
         list.begin(&mut out)?;
         database.scan::<anyhow::Error>(&table, &range, |row| Ok(list.item(&mut out, &row)?))?;

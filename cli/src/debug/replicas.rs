@@ -127,9 +127,9 @@ impl Report {
     fn list(&mut self) -> io::Result<&mut JsonList> {
         if self.list.is_none() {
             write!(io::stdout(), "{{\"keys\": ")?;
-            self.list.get_or_insert_default().begin(&mut io::stdout())?;
+            self.list.insert(self.output.json_list()).begin(&mut io::stdout())?;
         }
-        Ok(self.list.get_or_insert_default())
+        Ok(self.list.get_or_insert(self.output.json_list()))
     }
 
     fn add(&mut self, mut key: KeyResult) -> Result<()> {

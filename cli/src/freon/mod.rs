@@ -208,7 +208,7 @@ impl Freon {
             }
         }?;
         output.show(&report, || report.text())?;
-        if apache::is_selected() {
+        if output.is_apache {
             output.line(apache::admin::freon::totals(&report))?;
         }
         Ok(exit_code(report.errors))

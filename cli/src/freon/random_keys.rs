@@ -95,7 +95,7 @@ impl Options {
         let replication = self.replication.get()?.map(|replication| replication.to_string()).unwrap_or_default();
         let totals = cluster.run(Manager::Om, None, async |connection| self.write(&connection, &replication).await)?;
         output.show(&totals, || totals.describe())?;
-        if apache::is_selected() {
+        if output.is_apache {
             output.line(apache::admin::freon::random_keys(&totals, self.key_size))?;
         }
         Ok(totals.errors)

@@ -113,7 +113,7 @@ impl ChangeArgs {
         with_om(cluster, &self.target.object, async |connection| {
             if kind == ObjectKind::Bucket && !self.link {
                 let source = follow_links(&connection, object.clone()).await?;
-                if source != object && !apache::is_selected() {
+                if source != object && !output.is_apache {
                     let om::AclObject { volume, bucket, .. } = &source;
                     print_stderr(format_args!("note: changing /{volume}/{bucket}; --link changes the link's own ACL"));
                 }
@@ -124,7 +124,7 @@ impl ChangeArgs {
                 let request = om::ChangeAcl { object: Some(object.clone()), mode: mode as i32, entries };
                 connection.client.change_acl(&connection.context(), request).await
             };
-            if output.json || !apache::is_selected() {
+            if output.json || !output.is_apache {
                 return show(output, &change(&self.acl).await?);
             }
             for entries in self.acl.chunks(if mode == AclMode::Set { usize::MAX } else { 1 }) {

@@ -405,7 +405,7 @@ async fn list(
         let mut selected = Vec::with_capacity(entries.len());
         for bucket in entries {
             if !only_with_snapshot || has_snapshot(connection, &bucket).await? {
-                selected.push(with_source_properties(connection, bucket).await?);
+                selected.push(with_source_properties(connection, output, bucket).await?);
             }
         }
         Ok(Page { entries: selected, next })
@@ -419,8 +419,12 @@ async fn list(
 
 /// Adds the layout, replication and usage of its source to a listed link, if the user may see them. Only Ozone's
 /// rendering does so, because a script that adds up the usage would count it twice.
-async fn with_source_properties(connection: &Connection, listed: om::BucketInfo) -> Result<om::BucketInfo> {
-    if listed.source.is_none() || !crate::apache::is_selected() {
+async fn with_source_properties(
+    connection: &Connection,
+    output: Output,
+    listed: om::BucketInfo,
+) -> Result<om::BucketInfo> {
+    if listed.source.is_none() || !output.is_apache {
         return Ok(listed);
     }
     let request = om::InfoBucket { address: listed.address.clone() };

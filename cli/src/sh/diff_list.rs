@@ -13,7 +13,7 @@ use super::{snapshot, with_om};
 use crate::address::{self, Address};
 use crate::connect::ClusterArgs;
 use crate::exit::Usage;
-use crate::render::{self, JsonList, Output};
+use crate::render::{self, Output};
 
 /// The arguments of `ozone sh snapshot listDiff`.
 #[derive(Args, Debug)]
@@ -70,7 +70,7 @@ impl ListDiffArgs {
             page(&names, self.start.as_bytes(), 1)?;
 
             let mut out = io::BufWriter::new(io::stdout());
-            let mut json = JsonList::default();
+            let mut json = output.json_list();
             if output.json {
                 json.begin(&mut out)?
             } else {

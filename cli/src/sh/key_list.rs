@@ -15,7 +15,7 @@ use super::list::{Page, Pagination, print_truncation_notice};
 use super::{bucket, with_om};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
-use crate::render::{self, JsonList, Output};
+use crate::render::{self, Output};
 
 // The arguments of `ozone sh key list`.
 #[derive(Args, Debug)]
@@ -110,7 +110,7 @@ impl ListArgs {
             Ok(Page { entries, next: (index < buckets.len()).then(|| next.to_vec()) })
         };
         let mut out = io::BufWriter::new(io::stdout());
-        let mut json = JsonList::default();
+        let mut json = output.json_list();
         let mut has_started = false;
         let print = |entries: Vec<(usize, Entry)>| {
             // Print nothing before the first response, so that an error leaves stdout empty.

@@ -15,7 +15,7 @@ use ozone_console::status::{SiteStatus, count, duration};
 use serde_json::json;
 
 use crate::connect::Connection;
-use crate::render::{self, Column, JsonList, Output};
+use crate::render::{self, Column, Output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -69,7 +69,7 @@ async fn report_leftovers(connection: &Connection) -> Result<()> {
 
 async fn list_keys(connection: &Connection, bucket: Option<om::BucketAddress>, output: Output) -> Result<()> {
     let mut out = std::io::stdout();
-    let mut list = JsonList::default();
+    let mut list = output.json_list();
     let mut keys_after = Some(Bytes::new());
     if output.json {
         list.begin(&mut out)?;

@@ -227,7 +227,7 @@ impl Command {
                 let ids = found.iter().filter_map(|node| node.address.as_ref()).map(|address| address.datanode.clone());
                 let request = SetNodeOperation { nodes: ids.collect(), operation: operation.to_owned(), until_ms };
                 connection.client.scm()?.set_node_operation(&connection.context(), request).await?;
-                if apache::is_selected() {
+                if output.is_apache {
                     return Ok(output.line(ozone::state_change(operation, &targets.nodes))?);
                 }
                 for node in found {
@@ -246,7 +246,7 @@ impl Command {
                         nodes.reverse();
                     }
                     nodes.truncate(length.map_or(usize::MAX, |length| length as usize));
-                    if apache::is_selected() && !output.json {
+                    if output.is_apache && !output.json {
                         let pipelines = pipeline::fetch(&connection, &Default::default()).await?;
                         return Ok(output.show(&(), || ozone::list(&nodes, &pipelines, most_used || least_used))?);
                     }
@@ -257,8 +257,7 @@ impl Command {
                     nodes.retain(|node| args.which.matches(node));
                     let selected = args.select(&nodes);
                     let json: Vec<_> = selected.iter().copied().map(usage::NodeUsage::from).collect();
-                    let text = || if apache::is_selected() { ozone::usage(&selected) } else { usage::describe(&json) };
-                    Ok(output.show(&json, text)?)
+                    Ok(output.show_either(&json, || usage::describe(&json), || ozone::usage(&selected))?)
                 }
                 Self::Decommission { nodes: targets, wait } => {
                     let ids: Vec<_> = targets.select(&nodes)?.into_iter().map(wire_id).collect();
@@ -285,7 +284,7 @@ impl Command {
                     };
                     set_state(nodes, "ENTERING_MAINTENANCE", until_ms).await
                 }
-                Self::Status { kind: DrainKind::Decommission, which } if apache::is_selected() => {
+                Self::Status { kind: DrainKind::Decommission, which } if output.is_apache => {
                     nodes.retain(|node| node.operation == "DECOMMISSIONING" && which.matches(node));
                     let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
                     Ok(output.show(&json, || ozone::decommission_status(&nodes))?)
@@ -322,9 +321,7 @@ pub fn print_topology(
         nodes.retain(|node| which.matches(node));
         nodes.sort_by_cached_key(|node| (node.rack.clone(), node.machine.clone(), node_address(node)));
         let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
-        let text =
-            || if apache::is_selected() { ozone::topology(&nodes, order, full) } else { describe_topology(&nodes) };
-        Ok(output.show(&json, text)?)
+        Ok(output.show_either(&json, || describe_topology(&nodes), || ozone::topology(&nodes, order, full))?)
     })
 }
 

@@ -8,7 +8,7 @@ use ozone_common::id::ContainerId;
 use serde::Serialize;
 
 use crate::connect::Connection;
-use crate::render::{self, JsonList, Output};
+use crate::render::{self, Output};
 
 /// The JSON output for a key.
 #[derive(Serialize)]
@@ -69,7 +69,7 @@ impl<'a> AffectedKeyJson<'a> {
 /// Prints the keys with the selected blocks as a JSON array, or one per line. `None` selects no blocks.
 pub(super) async fn print_keys(connection: &Connection, output: Output, blocks: Option<Blocks>) -> Result<()> {
     let mut request = om::ListAffectedKeys { blocks, ..Default::default() };
-    let mut list = JsonList::default();
+    let mut list = output.json_list();
     loop {
         let page = match request.blocks {
             Some(_) => connection.client.list_affected_keys(&connection.context(), request.clone()).await?,
