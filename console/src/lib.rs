@@ -25,4 +25,4 @@ pub mod status;
 mod time;
 
 pub use config::{Config, Oidc};
-pub use server::{Handle, check_files, start};
+pub use server::{check_files, start};

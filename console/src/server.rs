@@ -1,6 +1,5 @@
 //! Console startup and orderly shutdown: the listener, the status server and the cluster client.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use ozone_common::telemetry::install_metrics;
 use ozone_rpc::drain::Drain;
 use ozone_rpc::https::{Certificate, HTTP_1};
 use ozone_rpc::listener;
-use ozone_rpc::startup::wait_for_shutdown;
+use ozone_rpc::startup::{Listeners, RoleFuture, wait_for_shutdown};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -22,38 +21,6 @@ use crate::config::Config;
 use crate::connection::Endpoint;
 use crate::router;
 use crate::state::State;
-
-/// A running console.
-pub struct Handle {
-    address: SocketAddr,
-    http_address: SocketAddr,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-    client: Client,
-}
-
-impl Handle {
-    /// Returns the address of the console and the admin API.
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Returns the address of the metrics and health endpoints.
-    pub const fn http_address(&self) -> SocketAddr {
-        self.http_address
-    }
-
-    /// Waits until the console has stopped. It stops when the token passed to [`start`] is cancelled, and gives
-    /// in-flight requests `drain_timeout` to finish.
-    ///
-    /// # Errors
-    /// Never fails. The signature matches that of the other roles.
-    pub async fn join(self) -> Result<(), Error> {
-        wait_for_shutdown(&self.shutdown, &self.tasks).await;
-        self.client.shutdown().await;
-        Ok(())
-    }
-}
 
 /// Reads the files that the settings name, as [`start`] does. Blocks on disk I/O.
 ///
@@ -70,6 +37,7 @@ fn load_certificate(config: &Config, env: &Env) -> Result<Option<Arc<Certificate
 }
 
 /// Starts a console for the cluster that `credentials` belong to. The cluster does not have to be reachable.
+/// When `shutdown` is cancelled, it gives in-flight requests `drain_timeout` to finish.
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
@@ -78,7 +46,7 @@ pub fn start(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<Handle, Error>> {
+) -> BoxFuture<'static, Result<RoleFuture, Error>> {
     // Boxing compiles the future's code in this crate, and not again in each caller.
     Box::pin(start_services(config, credentials, env, shutdown))
 }
@@ -88,15 +56,13 @@ async fn start_services(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> Result<Handle, Error> {
+) -> Result<RoleFuture, Error> {
     config.validate()?;
     install_metrics();
     let certificate = load_certificate(&config, &env)?;
     let auth = Arc::new(Authenticator::new(&config, &env)?);
-    let service = listener::bind(&config.bind, config.security_enabled).await?;
-    let http = listener::bind(&config.http_bind, config.security_enabled).await?;
-    let address = listener::local_address(&service)?;
-    let http_address = listener::local_address(&http)?;
+    let listeners = Listeners::bind(&config.bind, &config.http_bind, config.security_enabled).await?;
+    let (address, http_address) = listeners.addresses()?;
     let client = ozone_client::Config {
         // Small buffers keep the memory of a transfer low.
         tuning: Tuning {
@@ -121,7 +87,12 @@ async fn start_services(
     let tasks = TaskTracker::new();
     let drain = Drain::default();
     tasks.spawn(state.monitor.clone().run(client.clone(), state.env.clone(), drain.finished.clone()));
-    tasks.spawn(health::serve_draining(http, state.client.clone(), drain.requested.clone(), drain.finished.clone()));
+    tasks.spawn(health::serve_draining(
+        listeners.status,
+        client.clone(),
+        drain.requested.clone(),
+        drain.finished.clone(),
+    ));
     if let Some(certificate) = certificate.clone() {
         let broken = metrics::gauge!("ozone_console_certificate_broken");
         tasks.spawn(certificate.reload_periodically(broken, shutdown.clone()));
@@ -133,8 +104,12 @@ async fn start_services(
     let router = router::build(state.clone(), drain.requested.clone());
     let endpoint = Arc::new(Endpoint { router, config, certificate, is_loopback, closing });
     let serve = move |stream, handle| endpoint.clone().serve(stream, handle);
-    drain.servers.spawn(listener::accept(service, connections_max, "console", drain.closing.clone(), serve));
+    drain.servers.spawn(listener::accept(listeners.service, connections_max, "console", drain.closing.clone(), serve));
     tasks.spawn(drain.run(shutdown.clone(), Duration::ZERO));
     tracing::info!(%address, %http_address, "console started");
-    Ok(Handle { address, http_address, tasks, shutdown, client })
+    Ok(Box::pin(async move {
+        wait_for_shutdown(&shutdown, &tasks).await;
+        client.shutdown().await;
+        Ok(())
+    }))
 }

@@ -50,4 +50,4 @@ mod hadoop {
 
 pub use config::{Config, ProxyUser, Redirect};
 pub use protection::Protection;
-pub use server::{Handle, check_files, start};
+pub use server::{check_files, start};

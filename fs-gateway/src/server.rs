@@ -18,7 +18,7 @@ use ozone_rpc::address::{advertised_host, with_port};
 use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::https::{Certificate, HTTP_1};
 use ozone_rpc::listener;
-use ozone_rpc::startup::wait_for_shutdown;
+use ozone_rpc::startup::{RoleFuture, wait_for_shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -27,37 +27,6 @@ use crate::config::Config;
 use crate::state::topology::{self, Topology};
 use crate::state::{Gateway, discovery};
 use crate::{data, rpc, webhdfs};
-
-/// A running gateway.
-pub struct Handle {
-    address: Option<SocketAddr>,
-    rpc_address: SocketAddr,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-    gateway: Arc<Gateway>,
-}
-
-impl Handle {
-    /// Returns the address of the WebHDFS endpoint without TLS, or `None` if `fs.plain` is false.
-    pub const fn address(&self) -> Option<SocketAddr> {
-        self.address
-    }
-
-    /// Returns the address of the Hadoop RPC endpoint for `hdfs://` URLs.
-    pub const fn rpc_address(&self) -> SocketAddr {
-        self.rpc_address
-    }
-
-    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled.
-    ///
-    /// # Errors
-    /// Never fails. The signature matches that of the other roles.
-    pub async fn join(self) -> Result<(), Error> {
-        wait_for_shutdown(&self.shutdown, &self.tasks).await;
-        self.gateway.fs.client().shutdown().await;
-        Ok(())
-    }
-}
 
 fn load_keytab(config: &Config) -> Result<Option<Acceptor>, Error> {
     let load = || Acceptor::with_fallback_directory(&config.kerberos, config.state_directory.as_deref());
@@ -77,6 +46,7 @@ pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
 }
 
 /// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
+/// It stops when `shutdown` is cancelled.
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
@@ -85,7 +55,7 @@ pub fn start(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<Handle, Error>> {
+) -> BoxFuture<'static, Result<RoleFuture, Error>> {
     // Boxing compiles the future's code in this crate, and not again in each caller.
     Box::pin(start_services(config, credentials, env, shutdown))
 }
@@ -95,7 +65,7 @@ async fn start_services(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> Result<Handle, Error> {
+) -> Result<RoleFuture, Error> {
     config.validate()?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
@@ -190,7 +160,11 @@ async fn start_services(
     tasks.spawn(drain.finished.clone().run_until_cancelled_owned(end_streams(gateway.clone(), hdfs_closing, expired)));
     tasks.spawn(drain.run(shutdown.clone(), gateway.config.drain_delay.duration()));
     tracing::info!(?address, ?tls_address, %rpc_address, %data_address, "filesystem gateway started");
-    Ok(Handle { address, rpc_address, tasks, shutdown, gateway })
+    Ok(Box::pin(async move {
+        wait_for_shutdown(&shutdown, &tasks).await;
+        gateway.fs.client().shutdown().await;
+        Ok(())
+    }))
 }
 
 /// Closes the HDFS ports of a draining gateway once its streams have ended, because a stream needs a call and a new

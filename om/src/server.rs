@@ -276,7 +276,7 @@ pub(crate) async fn serve<L: Log>(
     let status = status_http::serve_checks(listeners.status, checks, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");
-    Ok(Handle::new(rpc_address, http_address, tasks, shutdown, close))
+    Ok(Handle::new(rpc_address, tasks, shutdown, close))
 }
 
 /// Returns the readiness check. The OM is ready if it is the leader or follows one, and has not detected a rollback.

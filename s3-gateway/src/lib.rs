@@ -48,4 +48,4 @@ mod xml;
 pub use config::Config;
 pub use op::documents;
 pub use proxy::AddressRange;
-pub use server::{Handle, check_files, start};
+pub use server::{check_files, start};

@@ -1,6 +1,5 @@
 //! S3 gateway startup and orderly shutdown: the listeners, the status server and the cluster client.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::telemetry::install_metrics;
 use ozone_rpc::listener;
-use ozone_rpc::startup::wait_for_shutdown;
+use ozone_rpc::startup::{RoleFuture, wait_for_shutdown};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -26,45 +25,6 @@ use crate::tls::load_certificate;
 /// Label with which the key for continuation tokens is derived from the cluster secret.
 const TOKEN_KEY_LABEL: &[u8] = b"ozone s3 listing token v1";
 
-/// A running gateway.
-pub struct Handle {
-    address: Option<SocketAddr>,
-    tls_address: Option<SocketAddr>,
-    http_address: SocketAddr,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
-    gateway: Arc<Gateway>,
-}
-
-impl Handle {
-    /// Returns the address of the plain HTTP endpoint, if it is enabled.
-    pub const fn address(&self) -> Option<SocketAddr> {
-        self.address
-    }
-
-    /// Returns the address of the HTTPS endpoint, if it is enabled.
-    pub const fn tls_address(&self) -> Option<SocketAddr> {
-        self.tls_address
-    }
-
-    /// Returns the address of the metrics and health endpoints.
-    pub const fn http_address(&self) -> SocketAddr {
-        self.http_address
-    }
-
-    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled. It then serves
-    /// for another `drain_delay`, and gives in-flight requests `drain_timeout` to finish.
-    ///
-    /// # Errors
-    /// Never fails. The signature matches that of the other roles.
-    pub async fn join(self) -> Result<(), Error> {
-        wait_for_shutdown(&self.shutdown, &self.tasks).await;
-        self.gateway.http2_executor.join().await;
-        self.gateway.shared.client.shutdown().await;
-        Ok(())
-    }
-}
-
 /// Reads the files that the settings name, as [`start`] does. Blocks on disk I/O.
 ///
 /// # Errors
@@ -78,6 +38,8 @@ pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
 }
 
 /// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
+/// When `shutdown` is cancelled, it serves for another `drain_delay`, and gives in-flight requests `drain_timeout`
+/// to finish.
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
@@ -86,7 +48,7 @@ pub fn start(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<Handle, Error>> {
+) -> BoxFuture<'static, Result<RoleFuture, Error>> {
     // Boxing compiles the future's code in this crate, and not again in each caller.
     Box::pin(start_services(config, credentials, env, shutdown))
 }
@@ -96,7 +58,7 @@ async fn start_services(
     credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
-) -> Result<Handle, Error> {
+) -> Result<RoleFuture, Error> {
     config.validate()?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
@@ -160,7 +122,12 @@ async fn start_services(
     ));
     tasks.spawn(drain.run(shutdown.clone(), gateway.shared.config.drain_delay.duration()));
     tracing::info!(?address, ?tls_address, %http_address, "S3 gateway started");
-    Ok(Handle { address, tls_address, http_address, tasks, shutdown, gateway })
+    Ok(Box::pin(async move {
+        wait_for_shutdown(&shutdown, &tasks).await;
+        gateway.http2_executor.join().await;
+        gateway.shared.client.shutdown().await;
+        Ok(())
+    }))
 }
 
 /// Returns the key for continuation tokens. They grant no access, so the key only has to be the same at all gateways.

@@ -253,7 +253,7 @@ pub(crate) async fn serve(
     );
     track_status_server("SCM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM started");
-    Ok((Handle::new(rpc_address, http_address, tasks, shutdown, close), scm))
+    Ok((Handle::new(rpc_address, tasks, shutdown, close), scm))
 }
 
 /// Returns the check for problems with the group or the stored data. These do not make the SCM unready, because the SCM

@@ -5,6 +5,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_rpc::Credentials;
 use ozone_rpc::background::TaskList;
+use ozone_rpc::startup::RoleFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -15,9 +16,6 @@ use crate::known_managers::KnownManagers;
 use crate::permissions::{data_directories, restrict_or_warn};
 use crate::security::SHARED_SECRET_WARNING;
 use crate::{Error, Role, Settings, TokenSource};
-
-/// A future that completes when a role has stopped.
-type RoleFuture = BoxFuture<'static, Result<(), ozone_common::Error>>;
 
 /// Loads the credentials of a role for an operation that does not start it. A role without a valid certificate first
 /// joins the cluster with `token`.
@@ -143,20 +141,14 @@ async fn start_with(
             let handle = ozone_datanode::start(settings.datanode, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
-        Role::S3g => {
-            let handle = ozone_s3_gateway::start(settings.s3, credentials, env, stop).await.map_err(role_error)?;
-            Box::pin(handle.join())
-        }
+        Role::S3g => ozone_s3_gateway::start(settings.s3, credentials, env, stop).await.map_err(role_error)?,
         Role::Httpfs => {
             let directory = settings.certificate_directory(role).unwrap_or_else(|| settings.data_directory().into());
             let config = ozone_fs_gateway::Config { state_directory: Some(directory), ..settings.fs };
-            let handle = ozone_fs_gateway::start(config, credentials, env, stop).await.map_err(role_error)?;
-            Box::pin(handle.join())
+            ozone_fs_gateway::start(config, credentials, env, stop).await.map_err(role_error)?
         }
         Role::Console => {
-            let handle =
-                ozone_console::start(settings.console_config(), credentials, env, stop).await.map_err(role_error)?;
-            Box::pin(handle.join())
+            ozone_console::start(settings.console_config(), credentials, env, stop).await.map_err(role_error)?
         }
     };
     // ORDER: permissions change only after the role has accepted its directories, so that a mistyped path is not

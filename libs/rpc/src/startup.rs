@@ -13,6 +13,9 @@ use tonic::transport::Server;
 use crate::tls::Tls;
 use crate::{grpc, listener};
 
+/// A future that completes when a started role has stopped.
+pub type RoleFuture = BoxFuture<'static, Result<(), Error>>;
+
 /// The listeners of a role that has one service port. A role binds them before it touches its data directory, so that
 /// a second start with the same settings fails without changing any file.
 pub struct Listeners {
@@ -81,7 +84,6 @@ pub async fn wait_for_shutdown(shutdown: &CancellationToken, tasks: &TaskTracker
 /// A running OM or SCM.
 pub struct ManagerHandle {
     rpc_address: SocketAddr,
-    http_address: SocketAddr,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     close: Option<BoxFuture<'static, Result<(), Error>>>,
@@ -91,22 +93,16 @@ impl ManagerHandle {
     /// Creates the handle. `close` closes the manager's state and runs after all `tasks` have finished.
     pub fn new(
         rpc_address: SocketAddr,
-        http_address: SocketAddr,
         tasks: TaskTracker,
         shutdown: CancellationToken,
         close: Option<BoxFuture<'static, Result<(), Error>>>,
     ) -> Self {
-        Self { rpc_address, http_address, tasks, shutdown, close }
+        Self { rpc_address, tasks, shutdown, close }
     }
 
     /// Returns the address of the gRPC server.
     pub const fn rpc_address(&self) -> SocketAddr {
         self.rpc_address
-    }
-
-    /// Returns the address that serves metrics and health checks.
-    pub const fn http_address(&self) -> SocketAddr {
-        self.http_address
     }
 
     /// Waits until the manager has stopped, because its shutdown token was cancelled or its gRPC server failed.

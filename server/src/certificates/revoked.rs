@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use ozone_rpc::startup::RoleFuture;
 use ozone_rpc::{listener, status_http};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,8 +16,6 @@ use crate::{Error, Role, Settings};
 
 /// How long a role that has failed waits to learn whether a revocation is the cause.
 const CAUSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-type RoleFuture = BoxFuture<'static, Result<(), ozone_common::Error>>;
 
 /// Serves the status of a revoked role.
 struct Standstill {
