@@ -37,6 +37,9 @@ pub struct RoleCounts {
 }
 
 impl Role {
+    /// The number of values of [`Self::stop_stage`].
+    pub const STOP_STAGES: usize = 4;
+
     /// Returns all role instances of a cluster with the given counts, in startup order.
     pub fn all(counts: RoleCounts) -> impl Iterator<Item = Self> {
         let managers = (1..=counts.scms).map(Self::Scm).chain((1..=counts.oms).map(Self::Om));
@@ -52,6 +55,16 @@ impl Role {
             Self::S3g => CertificateRole::S3Gateway,
             Self::Httpfs => CertificateRole::FsGateway,
             Self::Console => CertificateRole::Console,
+        }
+    }
+
+    /// Returns when this role stops in a shutdown. Each role needs those of the later stages to finish its requests.
+    pub const fn stop_stage(self) -> usize {
+        match self {
+            Self::S3g | Self::Httpfs | Self::Console => 0,
+            Self::Om(_) => 1,
+            Self::Datanode(_) => 2,
+            Self::Scm(_) => 3,
         }
     }
 

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use futures::future::join3;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use ozone_common::backoff::Doubling;
 use ozone_common::config::Sources;
 use ozone_server::{Hangups, Role, Settings};
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
@@ -27,13 +28,10 @@ use super::keeper::{Keeper, Plan};
 use super::output::relay;
 use super::service_manager::{Process, Processes, notify, report};
 
-/// The number of values of [`stage`].
-const STAGES: usize = 4;
 /// LIMIT: the time for a role to stop, in addition to a gateway's time to drain. Every role recovers from a kill.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// LIMIT: the range of the pause before a restart.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const RESTARTS: Doubling = Doubling::from_ms(250, 30_000);
 /// The run time after which the next restart has the shortest pause again.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a role. A program that the role started may keep the pipe open.
@@ -50,19 +48,9 @@ pub fn end_with(supervisor: i32) -> Result<()> {
     Ok(rustix::thread::set_name(c"ozone")?)
 }
 
-/// Returns when a role stops. Each role needs those of the later stages to finish its requests.
-const fn stage(role: Role) -> usize {
-    match role {
-        Role::S3g | Role::Httpfs | Role::Console => 0,
-        Role::Om(_) => 1,
-        Role::Datanode(_) => 2,
-        Role::Scm(_) => 3,
-    }
-}
-
 /// Returns the pause before a restart, given the previous pause and the time for which the role ran.
 fn backoff(previous: Duration, ran_for: Duration) -> Duration {
-    if ran_for >= STABLE_AFTER { BACKOFF_MIN } else { (previous * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) }
+    if ran_for >= STABLE_AFTER { RESTARTS.initial } else { RESTARTS.next(previous) }
 }
 
 /// Returns a role's own variant of a log file, because processes cannot share a file that is rotated.
@@ -148,7 +136,7 @@ impl<'a> Supervisor<'a> {
 
     /// Starts each role of the plan, without waiting for the others. At the shutdown, stops them stage by stage.
     async fn run_roles(&self) -> Vec<Result<()>> {
-        let stops = [(); STAGES].map(|()| CancellationToken::new());
+        let stops = [(); Role::STOP_STAGES].map(|()| CancellationToken::new());
         let mut plans = self.plans();
         let mut tasks = FuturesUnordered::new();
         let mut outcomes = Vec::new();
@@ -156,7 +144,7 @@ impl<'a> Supervisor<'a> {
             let roles = plans.borrow_and_update().roles.clone();
             for role in roles.into_iter().filter(|role| !self.processes.borrow().contains_key(role)) {
                 self.update(role, |_| ());
-                let supervised = self.supervise(role, &stops[stage(role)]);
+                let supervised = self.supervise(role, &stops[role.stop_stage()]);
                 tasks.push(
                     supervised.inspect(move |_| self.processes.send_modify(|all| all.retain(|it, _| *it != role))),
                 );
@@ -169,7 +157,7 @@ impl<'a> Supervisor<'a> {
         }
         for (index, stop) in stops.iter().enumerate() {
             stop.cancel();
-            while self.processes.borrow().keys().any(|role| stage(*role) == index) {
+            while self.processes.borrow().keys().any(|role| role.stop_stage() == index) {
                 outcomes.extend(tasks.next().await);
             }
         }
@@ -325,7 +313,7 @@ mod tests {
         let pauses = std::iter::successors(Some(Duration::ZERO), |pause| Some(backoff(*pause, Duration::ZERO)));
         let pauses: Vec<u128> = pauses.skip(1).take(9).map(|pause| pause.as_millis()).collect();
         assert_eq!(pauses, [250, 500, 1000, 2000, 4000, 8000, 16_000, 30_000, 30_000]);
-        assert_eq!(backoff(BACKOFF_MAX, STABLE_AFTER), BACKOFF_MIN);
+        assert_eq!(backoff(RESTARTS.max, STABLE_AFTER), RESTARTS.initial);
     }
 
     #[test]

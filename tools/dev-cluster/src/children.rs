@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::home::{Home, Lock};
 use crate::processes::{Pids, Process};
-use crate::start::STOP_ORDER;
 
 /// LIMIT: time for one role to stop. `stop` kills a process after four times this long, which is safe because every
 /// role recovers from a crash.
@@ -139,7 +138,7 @@ impl Children {
         }
     }
 
-    /// Stops the processes in `STOP_ORDER`.
+    /// Stops the processes stage by stage.
     pub(crate) async fn stop(mut self) -> Result<(), Error> {
         let stopped = stop(&self.pids()).await;
         for started in &mut self.0 {
@@ -194,8 +193,8 @@ fn exit_reason(home: &Home, role: Role, status: ExitStatus) -> String {
 /// Returns [`Error::Role`] for the first process that had to be killed.
 pub async fn stop(pids: &Pids) -> Result<(), Error> {
     let mut failure = None;
-    let in_order = STOP_ORDER.iter().map(|in_stage| {
-        let belongs = |name: &str| name.parse::<Role>().is_ok_and(in_stage);
+    let in_order = (0..Role::STOP_STAGES).map(|stage| {
+        let belongs = |name: &str| name.parse::<Role>().is_ok_and(|role| role.stop_stage() == stage);
         pids.0.iter().filter(move |(name, _)| belongs(name)).collect::<Vec<_>>()
     });
     let single_process = pids.0.iter().filter(|(name, _)| name == "all").collect();

@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::home::Home;
-use crate::start::STOP_ORDER;
 
 /// LIMIT: maximum time to wait for one role to stop. Giving up is safe, because every role recovers from a crash.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,12 +68,13 @@ impl InProcess {
         unexpected_stop(self.0[index].role)
     }
 
-    /// Stops the roles in `STOP_ORDER`. Returns the first failure, after all roles have been stopped.
+    /// Stops the roles stage by stage. Returns the first failure, after all roles have been stopped.
     pub(crate) async fn stop(self) -> Result<(), Error> {
         let mut failure = None;
         let mut remaining = self.0;
-        for in_stage in STOP_ORDER {
-            let (group, others): (Vec<_>, Vec<_>) = remaining.into_iter().partition(|started| in_stage(started.role));
+        for stage in 0..Role::STOP_STAGES {
+            let (group, others): (Vec<_>, Vec<_>) =
+                remaining.into_iter().partition(|started| started.role.stop_stage() == stage);
             remaining = others;
             for started in &group {
                 started.stop.cancel();

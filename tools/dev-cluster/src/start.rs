@@ -16,15 +16,6 @@ use crate::prepare::{Prepared, prepare};
 use crate::processes::{Pids, Process};
 use crate::{ClusterSpec, Error, readiness};
 
-/// The stages of a shutdown. Each predicate selects the roles that stop together. The gateways stop first and the roles
-/// that they depend on later, so that requests in flight can finish.
-pub(crate) const STOP_ORDER: [fn(Role) -> bool; 4] = [
-    |role| matches!(role, Role::S3g | Role::Httpfs | Role::Console),
-    |role| matches!(role, Role::Om(_)),
-    |role| matches!(role, Role::Datanode(_)),
-    |role| matches!(role, Role::Scm(_)),
-];
-
 /// A cluster that was started and is ready.
 pub struct Cluster {
     home: Home,
