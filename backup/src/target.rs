@@ -4,6 +4,7 @@ use std::fmt;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
@@ -31,6 +32,8 @@ pub struct Target {
     owner: Option<(u32, u32)>,
     /// A problem with the settings that does not prevent the target's use.
     warning: Option<String>,
+    /// Shared with the directories of the backups.
+    was_full: Arc<AtomicBool>,
 }
 
 impl fmt::Display for Target {
@@ -50,11 +53,12 @@ impl Target {
     /// `InvalidArgument` if the directory is missing, or the URL or the S3 settings are invalid.
     pub fn open(location: &str, config: &Config) -> Result<Self> {
         let trimmed = location.trim_end_matches('/').to_owned();
+        let was_full = Arc::default();
         if location.starts_with(s3::SCHEME) {
             let (bucket, prefix) = s3::split(location)?;
             let (store, warning) = s3::connect(bucket, config)?;
             let store = Arc::new(store);
-            return Ok(Self { store, prefix, location: trimmed, directory: None, owner: None, warning });
+            return Ok(Self { store, prefix, location: trimmed, directory: None, owner: None, warning, was_full });
         }
         if location.contains("://") {
             return Err(Error::invalid("a backup target must be a directory or s3://BUCKET/PREFIX"));
@@ -72,12 +76,18 @@ impl Target {
             directory: Some(location.into()),
             owner: is_another_users.then(|| (metadata.uid(), metadata.gid())),
             warning: None,
+            was_full,
         })
     }
 
     /// Returns a problem with the settings that does not prevent the target's use.
     pub fn warning(&self) -> Option<&str> {
         self.warning.as_deref()
+    }
+
+    /// Returns whether a write has failed for lack of space since the target was opened.
+    pub fn was_full(&self) -> bool {
+        self.was_full.load(Ordering::Relaxed)
     }
 
     /// Returns the directory of a backup.
@@ -101,14 +111,20 @@ impl Target {
         Error::invalid(format!("failed to {attempted} `{self}/{name}`: {cause}{warning}"))
     }
 
+    /// Returns the error for a failed write, and records whether the target was full.
+    fn write_failed(&self, name: &str, cause: &object_store::Error) -> Error {
+        let mut error = self.error("write", name, cause);
+        let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(cause), |cause| cause.source());
+        if causes.any(|cause| cause.downcast_ref().is_some_and(is_disk_full)) {
+            self.was_full.store(true, Ordering::Relaxed);
+            error.code = ErrorCode::DiskFull;
+        }
+        error
+    }
+
     /// Atomically and durably writes a file.
     pub(crate) async fn put(&self, name: &str, data: Bytes) -> Result<()> {
-        self.store.put(&self.path(name), data.into()).await.map_err(|error| {
-            let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(&error), |cause| cause.source());
-            let is_full = causes.any(|cause| cause.downcast_ref().is_some_and(is_disk_full));
-            let error = self.error("write", name, &error);
-            if is_full { Error { code: ErrorCode::DiskFull, ..error } } else { error }
-        })?;
+        self.store.put(&self.path(name), data.into()).await.map_err(|error| self.write_failed(name, &error))?;
         if let (Some(directory), Some((user, group))) = (&self.directory, self.owner) {
             for path in [directory.join(name), directory.clone()] {
                 // A network file system may map root to another user, and then refuses this.
@@ -168,6 +184,26 @@ impl Target {
         match self.store.delete(path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.error("delete", path.filename().unwrap_or_default(), error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, ErrorKind};
+
+    use super::*;
+
+    #[test]
+    fn only_a_write_without_space_marks_the_target_as_full() {
+        let directory = tempfile::tempdir().unwrap();
+        for (kind, is_full) in
+            [(ErrorKind::StorageFull, true), (ErrorKind::QuotaExceeded, true), (ErrorKind::PermissionDenied, false)]
+        {
+            let target = Target::open(directory.path().to_str().unwrap(), &Config::default()).unwrap();
+            let cause = object_store::Error::Generic { store: "test", source: io::Error::from(kind).into() };
+            let error = target.child(BackupId { created_ms: 1, random: 2 }).write_failed("part", &cause);
+            assert_eq!([target.was_full(), error.code == ErrorCode::DiskFull], [is_full; 2], "{kind}");
         }
     }
 }

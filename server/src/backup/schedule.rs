@@ -13,7 +13,7 @@ use ozone_client::proto::scm::v1::{BackupSchedule, StoredBackup};
 use ozone_client::{Authentication, Client, Identity};
 use ozone_common::backoff::Doubling;
 use ozone_common::env::Env;
-use ozone_common::{Error, ErrorCode, Result};
+use ozone_common::{Error, Result};
 use ozone_rpc::Credentials;
 use ozone_rpc::background::Task;
 use ozone_scm::BackupHost;
@@ -225,10 +225,9 @@ impl Schedule {
             bandwidth: self.config.bandwidth.get(),
         };
         let created = self.cluster().create(&request, &self.env).await;
-        // A manager whose own disk is full returns the same code.
-        let is_target_full =
-            |error: &Error| error.code == ErrorCode::DiskFull && error.message.contains(&format!("`{target}/"));
-        if created.as_ref().is_err_and(is_target_full)
+        // The error's code is no evidence, because a manager whose own disk is full returns the same one.
+        if created.is_err()
+            && target.was_full()
             && let Some(latest) = entries.iter().rfind(|entry| Some(entry.id.created_ms) == last_success_ms)
         {
             // Expired backups otherwise go only after a success, for which they may leave no space.
