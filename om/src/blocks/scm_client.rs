@@ -111,7 +111,7 @@ impl Scm for Session {
 }
 
 /// Turns the SCM's complaint about this OM's clock into a fault of the server, so that no client takes it for a
-/// complaint about its own request or clock.
+/// complaint about its own request or clock. Only its text identifies it, because released SCMs send no other code.
 fn blame_own_clock(error: Error) -> Error {
     if error.code != ErrorCode::InvalidArgument || !error.message.ends_with(CLIENT_CLOCK_AHEAD_ADVICE) {
         return error;
@@ -123,4 +123,18 @@ fn blame_own_clock(error: Error) -> Error {
 /// Returns the error for an SCM response whose type does not match the request.
 pub(crate) fn unexpected_response(operation: &str) -> Error {
     Error::new(ErrorCode::Internal, format!("the SCM sent an unexpected response to {operation}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognizes_the_clock_error_of_released_scms() {
+        let released = Error::invalid("the client's clock is 600001 ms ahead of the server's; synchronize the clocks");
+        let error = blame_own_clock(released);
+        assert_eq!((error.code, error.retry), (ErrorCode::Unavailable, RetryClass::Same));
+        let other = Error::invalid("invalid client ID: it contains no creation time");
+        assert_eq!(blame_own_clock(other.clone()), other);
+    }
 }

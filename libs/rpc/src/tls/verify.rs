@@ -192,6 +192,9 @@ const OWN_EXPIRED: &str = "it has expired, or the clocks of the two hosts differ
 
 /// Returns whether a connection failed because the certificate of either end has expired. Unlike other refusals, that
 /// can end without an admin, because a running manager replaces its certificate by itself.
+///
+/// The text comes from `explain_refusal` in this process. `ErrorCode` cannot gain a variant, and another retry class
+/// would make clients wait for their deadline instead of reporting the expiry.
 pub fn is_expiry(error: &Error) -> bool {
     error.code == ErrorCode::Unauthenticated
         && [PEER_EXPIRED, OWN_EXPIRED].iter().any(|reason| error.message.contains(reason))
