@@ -147,7 +147,8 @@ async fn start_services(
     listen(context, ofs, "ofs", rpc::serve_volumes);
     listen(context, data, "HDFS data", data::serve);
     let shared = gateway.clone();
-    let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client()).await };
+    let task = gateway.config.tasks.add("rack refresh", &gateway.env.clock);
+    let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client(), task).await };
     tasks.spawn(drain.finished.clone().run_until_cancelled_owned(refresh_topology));
     if let Some(address) = announced {
         let shared = gateway.clone();

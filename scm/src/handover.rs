@@ -17,6 +17,7 @@ use ozone_proto::consensus::v1::group_command::Command;
 use ozone_proto::consensus::v1::{GroupCommand, Member};
 use ozone_proto::scm::v1::{Reach, ScmRequest, ScmResponse, Status, scm_request, scm_response};
 use ozone_rpc::Credentials;
+use ozone_rpc::background::Task;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -78,11 +79,13 @@ fn is_better(follower: Reach, leader: Reach) -> bool {
 /// Runs the checks until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, credentials: Credentials, shutdown: CancellationToken) {
     let mut changes = scm.leadership.subscribe();
+    let task = scm.config.tasks.add("leadership handover", &scm.env.clock);
     let checking = async {
         loop {
+            task.stand_by();
             match scm.leadership.current() {
                 Some(term) => {
-                    Checker { scm: &scm, credentials: &credentials, term, sessions: BTreeMap::new() }.run().await;
+                    Checker { scm: &scm, credentials: &credentials, term, sessions: BTreeMap::new() }.run(&task).await;
                 }
                 None if changes.changed().await.is_err() => return,
                 None => {}
@@ -102,20 +105,17 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    async fn run(mut self) {
+    async fn run(mut self, task: &Task) {
         let mut confirmations = 0;
         loop {
             tokio::time::sleep(INTERVAL).await;
             if self.scm.leadership.current() != Some(self.term) {
                 return;
             }
-            let successor = self.find_successor().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "failed to compare this SCM's reach with that of the other members");
-                None
-            });
+            let successor = task.step(self.find_successor()).await.flatten();
             confirmations = if successor.is_some() { confirmations + 1 } else { 0 };
             if let Some((member, reach)) = successor.filter(|_| confirmations >= CONFIRMATIONS) {
-                self.hand_over(&member, reach).await;
+                self.hand_over(&member, reach, task).await;
                 confirmations = 0;
             }
         }
@@ -159,7 +159,7 @@ impl Checker<'_> {
         SessionClient::connect(SESSIONS_SERVICE, vec![address.to_owned()], identity, self.scm.env.clone(), options)
     }
 
-    async fn hand_over(&self, successor: &Member, offer: Reach) {
+    async fn hand_over(&self, successor: &Member, offer: Reach, task: &Task) {
         let own = reach(self.scm, Some(self.term));
         tracing::warn!(
             successor = successor.address,
@@ -173,7 +173,10 @@ impl Checker<'_> {
         }
         match self.scm.log.administer(GroupCommand { command: Some(Command::Transfer(successor.id)) }).await {
             Ok(_) => metrics::counter!("ozone_scm_handovers_total").increment(1),
-            Err(error) => tracing::warn!(%error, "failed to transfer the SCM's leadership; retrying"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to transfer the SCM's leadership; retrying");
+                task.fail_item(format_args!("failed to hand over to {}: {}", successor.address, error.message));
+            }
         }
     }
 }

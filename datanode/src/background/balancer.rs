@@ -97,9 +97,7 @@ impl Balancer {
     pub(crate) fn run(mut self) {
         let mut drain = Drain::new(&self.shared);
         let mut idle_until = Duration::ZERO;
-        // The first disk tells this datanode from the others on its host.
-        let disk = self.shared.volumes().next().map(|volume| volume.path.display().to_string()).unwrap_or_default();
-        let task = self.shared.options.tasks.add_for("disk balancing and drains", &disk, &self.shared.clock);
+        let shared = self.shared.clone();
         loop {
             let step = || {
                 Ok(if relocate::advance(&self.shared) {
@@ -115,7 +113,7 @@ impl Balancer {
                     Duration::ZERO
                 })
             };
-            let pause = task.step_blocking(step).unwrap_or(DRAIN_INTERVAL);
+            let pause = shared.relocation_task.step_blocking(step).unwrap_or(DRAIN_INTERVAL);
             if self.shared.sleep_or_stop(pause) {
                 return;
             }

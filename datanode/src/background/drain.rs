@@ -68,6 +68,8 @@ impl Drain {
             |bytes| !is_active(shared) || limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause));
         if let Some(target) = choose_target(shared, replica) {
             relocate::start(shared, replica, &target, &mut throttle);
+        } else {
+            relocate::list_failure(shared, replica, "no other disk can take it");
         }
         // The move can still fail in a later step. If it succeeds, the replica is no longer a candidate.
         self.deferred.insert(replica.id, shared.clock.boot() + RETRY_DELAY);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::background::Task;
 
 use super::compaction::{self, ObsoleteSegment, Reclaimable, RewriteCandidate};
 use super::scheduled_compaction::ScheduledCompaction;
@@ -44,6 +45,7 @@ const INDEX_UNFLUSHED_MAX: u64 = 16 << 20;
 pub(crate) struct MaintenanceWorker {
     shared: Arc<Shared>,
     volume: Arc<DiskVolume>,
+    task: Arc<Task>,
     /// Replicas that are waiting to close. They are checked on every tick.
     closing: BTreeSet<ContainerId>,
     sparse: BTreeSet<ContainerId>,
@@ -80,6 +82,7 @@ impl MaintenanceWorker {
         let discarded = Vec::new();
         let probed_at = shared.clock.boot();
         Self {
+            task: Arc::new(shared.add_disk_task("maintenance and compaction", &volume)),
             shared,
             volume,
             closing,
@@ -98,13 +101,12 @@ impl MaintenanceWorker {
 
     /// Runs until the store stops or the volume fails.
     pub(crate) fn run(mut self) {
-        let task = self.shared.add_disk_task("maintenance and compaction", &self.volume);
+        let task = self.task.clone();
         while self.volume.failure().is_none() {
             let tasks = self.volume.tasks.take(TICK);
             if tasks.stop {
                 break;
             }
-            // An error takes the volume out of use, which the status reports.
             task.step_blocking(|| {
                 self.tick(tasks);
                 Ok(())
@@ -126,7 +128,7 @@ impl MaintenanceWorker {
         if now.saturating_sub(self.present_at) >= PRESENCE_INTERVAL {
             self.present_at = now;
             if let Err(error) = volume.check_present() {
-                shared.handle_disk_error(&volume, &error);
+                self.handle_error(&error);
             }
         }
         for id in tasks.ended {
@@ -162,13 +164,19 @@ impl MaintenanceWorker {
         if volume.failure().is_none()
             && let Err(error) = self.scheduled.tick(&shared, &volume, &mut self.obsolete)
         {
-            shared.handle_disk_error(&volume, &error);
+            self.handle_error(&error);
         }
         if volume.failure().is_none()
             && let Err(error) = self.check_volume()
         {
-            shared.handle_disk_error(&volume, &error);
+            self.handle_error(&error);
         }
+    }
+
+    /// Shows an error in the task list, and takes the volume out of use unless the error is transient.
+    fn handle_error(&self, error: &Error) {
+        self.task.fail_item(&error.message);
+        self.shared.handle_disk_error(&self.volume, error);
     }
 
     fn check_volume(&mut self) -> Result<(), Error> {
@@ -200,13 +208,15 @@ impl MaintenanceWorker {
         let shared = &self.shared;
         let volume = &self.volume;
         let now_ms = self.shared.clock.now_ms();
-        self.discarded.retain(|(replica, from_ms)| {
+        let mut discarded = std::mem::take(&mut self.discarded);
+        discarded.retain(|(replica, from_ms)| {
             if is_pending(*from_ms, now_ms) || volume.failure().is_some() {
                 return true;
             }
             let outcome = remove::purge(shared, volume, replica);
-            outcome.inspect_err(|error| shared.handle_disk_error(volume, error)).is_err()
+            outcome.inspect_err(|error| self.handle_error(error)).is_err()
         });
+        self.discarded = discarded;
     }
 
     fn reclaim_space(&mut self) {
@@ -249,7 +259,7 @@ impl MaintenanceWorker {
         found.dead.retain(|segment| shared.is_current(&segment.replica));
         self.obsolete.extend(found.dead.extract_if(.., |segment| Some(segment.replica.id) == moving));
         if let Err(error) = compaction::remove_segments(&shared, &volume, &found.dead) {
-            shared.handle_disk_error(&volume, &error);
+            self.handle_error(&error);
             // If the disk was full, the removal is retried on a later tick.
             self.obsolete.extend(found.dead);
         } else if !found.dead.is_empty() {
@@ -286,7 +296,7 @@ impl MaintenanceWorker {
     /// Handles an error from reclaiming space. A disk failure takes the volume out of use. If the disk is only full,
     /// the work is retried later, even if no further delete arrives.
     fn handle_reclaim_error(&mut self, error: &Error) {
-        self.shared.handle_disk_error(&self.volume, error);
+        self.handle_error(error);
         let retry_ms = self.shared.clock.now_ms() + RETRY_MS;
         self.retry_ms.get_or_insert(retry_ms);
     }
@@ -317,7 +327,7 @@ impl MaintenanceWorker {
                 self.shared.changes.record_corrupt_block(CorruptBlock { block, description: problem.clone() });
                 self.shared.quarantine(volume, &replica, Corruption::in_data(format!("block {block}: {problem}")));
             }
-            Err(error) => self.shared.handle_disk_error(volume, &error),
+            Err(error) => self.handle_error(&error),
         }
     }
 

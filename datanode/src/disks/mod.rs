@@ -35,6 +35,7 @@ use self::reopen::Outages;
 use crate::background::drain;
 use crate::config::Config;
 use crate::identity::Identity;
+use crate::replica::volumes::task_subject;
 use crate::replica_state::Phase;
 use crate::store::{Admission, Options, Owner, Store, VolumeConfig, VolumeReport};
 use crate::volume::identity::{find, set_drained};
@@ -166,17 +167,22 @@ impl Disks {
         let mut outages = Outages::default();
         let mut copies = BTreeMap::new();
         let mut identified = BTreeSet::new();
+        let shared = self.store.shared();
+        let subject = task_subject(&shared.slots.read());
+        let task = shared.options.tasks.add_for("removal of drained disks", &subject, &shared.clock);
         loop {
             outages.follow(&self);
             self.update_copies(&mut copies);
             self.identify_devices(&mut identified);
-            if self.store.shared().volumes().any(|volume| volume.is_draining()) {
+            let removal = async {
+                if !shared.volumes().any(|volume| volume.is_draining()) {
+                    return Ok(());
+                }
                 let disks = self.clone();
                 let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;
-                if let Err(error) = finished.unwrap_or_else(|error| Err(Error::internal(error.to_string()))) {
-                    tracing::warn!(%error, "failed to remove a drained disk volume; retrying");
-                }
-            }
+                finished.unwrap_or_else(|error| Err(Error::internal(error.to_string())))
+            };
+            task.step(removal).await;
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }

@@ -13,11 +13,12 @@ use metrics::Histogram;
 use ozone_common::env::{Clock, is_unreadable};
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::background::Task;
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::changes::ChangeLog;
 use super::relocate::Relocation;
-use super::volumes::VolumeSlot;
+use super::volumes::{VolumeSlot, task_subject};
 use crate::format::manifest::{Closed, ClosedSegment, Corruption, Manifest};
 use crate::replica_state::{Phase, Removal, Replica, parse_members};
 use crate::throttle::ClientLoad;
@@ -60,6 +61,8 @@ pub(crate) struct Shared {
     pub removals: Mutex<HashMap<ContainerId, Vec<Callback>>>,
     /// The move to another disk volume that is in progress, if any.
     pub relocation: Mutex<Option<Relocation>>,
+    /// The task that makes these moves.
+    pub relocation_task: Task,
     pub(super) replicas: RwLock<BTreeMap<ContainerId, Arc<Replica>>>,
     /// Containers whose disk volume has failed since startup, with the number of that volume.
     pub(super) lost: Mutex<HashMap<ContainerId, usize>>,
@@ -82,6 +85,7 @@ impl Shared {
         let shared = Self {
             datanode,
             started: clock.boot(),
+            relocation_task: options.tasks.add_for("disk balancing and drains", &task_subject(&slots), &clock),
             clock,
             options,
             copy_bandwidth: Arc::default(),

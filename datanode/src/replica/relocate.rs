@@ -89,6 +89,9 @@ pub(crate) fn start(
     }
     // Access the target without holding a lock, so that a hung disk blocks no other thread.
     if !shared.create_copy_dir(target, original, &copy) {
+        if shared.is_current(original) {
+            list_failure(shared, original, &format!("`{}` exists or cannot be created", copy.dir.display()));
+        }
         release(shared, original);
         return false;
     }
@@ -224,20 +227,31 @@ fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Resu
 
 fn abort(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>, failure: &CopyError) {
     tracing::warn!(container = %original.id, error = ?failure, "failed to move a replica; it stays on its disk volume");
-    let fail_volume = |volume: &DiskVolume, error: &Error| {
-        if error.code == ErrorCode::VolumeFailed {
-            shared.handle_disk_error(volume, error);
+    let handle_error = |replica: &Replica, error: &Error| {
+        list_failure(shared, original, &error.message);
+        if error.code == ErrorCode::VolumeFailed
+            && let Ok(volume) = shared.volume_of(replica)
+        {
+            shared.handle_disk_error(&volume, error);
         }
     };
     match failure {
         CopyError::Stopped => {}
-        // Verify the original block to find out which side is corrupt.
-        CopyError::Corrupt(block) => shared.schedule_verification(*block, 0),
-        CopyError::Original(error) => drop(shared.volume_of(original).map(|volume| fail_volume(&volume, error))),
-        CopyError::Copy(error) => drop(shared.volume_of(copy).map(|volume| fail_volume(&volume, error))),
+        CopyError::Corrupt(block) => {
+            list_failure(shared, original, &format!("the copy of block {block} is corrupt"));
+            // Verify the original block to find out which side is corrupt.
+            shared.schedule_verification(*block, 0);
+        }
+        CopyError::Original(error) => handle_error(original, error),
+        CopyError::Copy(error) => handle_error(copy, error),
     }
     shared.discard(copy, 0);
     release(shared, original);
+}
+
+/// Shows in the task list why a replica stays on its disk volume.
+pub(crate) fn list_failure(shared: &Shared, replica: &Replica, cause: &str) {
+    shared.relocation_task.fail_item(format_args!("failed to move the replica of container {}: {cause}", replica.id));
 }
 
 /// Ends the relocation and lets the original accept changes again.

@@ -51,6 +51,11 @@ pub(crate) enum VolumeSlot {
     Retired { path: PathBuf },
 }
 
+/// Returns the subject of a task of the whole datanode. Its first disk tells it from the others on its host.
+pub(crate) fn task_subject(slots: &[VolumeSlot]) -> String {
+    slots.iter().find_map(VolumeSlot::volume).map(|volume| volume.path.display().to_string()).unwrap_or_default()
+}
+
 impl VolumeSlot {
     /// Returns the slot of a volume that could not be opened.
     pub(crate) fn unopened(path: PathBuf, reason: String, io_tracker: Arc<IoTracker>) -> Self {

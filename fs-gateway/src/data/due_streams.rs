@@ -33,7 +33,7 @@ async fn settle_due(gateway: Arc<Gateway>, due: DueStream) -> StreamResult {
 pub(crate) async fn run(gateway: Arc<Gateway>) {
     let mut running = JoinSet::new();
     let mut results = Vec::new();
-    let task = gateway.config.tasks.add("recovery of write streams", &gateway.env.clock);
+    let task = gateway.config.tasks.add("recovery of write streams", &gateway.env.clock).awaiting_upgrade();
     loop {
         // A gateway that stops would leave its attempts unfinished.
         let limit = if gateway.drain.closing.is_cancelled() { 0 } else { (RUNNING_MAX - running.len()) as u32 };
@@ -47,7 +47,12 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         }
         tokio::select! {
             Some(finished) = running.join_next() => match finished {
-                Ok(result) => results.push(result),
+                Ok(result) => {
+                    if let Some(error) = &result.error {
+                        task.fail_item(&error.message);
+                    }
+                    results.push(result);
+                }
                 Err(error) => tracing::error!(%error, "the recovery of a write stream was interrupted"),
             },
             () = sleep(POLL_INTERVAL) => {}

@@ -15,6 +15,7 @@ use std::time::Duration;
 use ozone_client::proto::scm::v1::{ListNodes, WebPorts};
 use ozone_client::{CallContext, Client};
 use ozone_rpc::address::{is_loopback, with_port};
+use ozone_rpc::background::Task;
 use parking_lot::{Mutex, RwLock};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::Instant;
@@ -306,20 +307,20 @@ impl Topology {
 }
 
 /// Refreshes addresses and racks periodically, until the future is dropped.
-pub(crate) async fn refresh_loop(topology: &Topology, client: &Client) {
+pub(crate) async fn refresh_loop(topology: &Topology, client: &Client, task: Task) {
     // Refresh often at first, because the datanodes may be starting at the same time as this gateway.
     let mut delay = Duration::from_secs(1);
     loop {
         topology.resolve().await;
         let ctx = CallContext::new("racks", None, REFRESH_INTERVAL);
-        match async { client.scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
-            Ok(list) => {
-                let hosts = list.nodes.iter().filter_map(|node| Some(node.address.as_ref()?.host.clone()));
-                *topology.storage_hosts.write() = hosts.collect();
-                let with_rack = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
-                *topology.racks.write() = with_rack.filter_map(|node| Some((node.address?.host, node.rack))).collect();
-            }
-            Err(error) => tracing::debug!(%error, "failed to fetch racks from the SCM; keeping the cached racks"),
+        // A gateway may run without the SCMs' addresses.
+        if let Ok(scm) = client.scm()
+            && let Some(list) = task.step(scm.list_nodes(&ctx, ListNodes::default())).await
+        {
+            let hosts = list.nodes.iter().filter_map(|node| Some(node.address.as_ref()?.host.clone()));
+            *topology.storage_hosts.write() = hosts.collect();
+            let with_rack = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
+            *topology.racks.write() = with_rack.filter_map(|node| Some((node.address?.host, node.rack))).collect();
         }
         tokio::time::sleep(delay).await;
         delay = REFRESH_INTERVAL.min(2 * delay);

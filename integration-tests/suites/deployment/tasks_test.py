@@ -22,6 +22,8 @@ def test_the_list_and_the_metrics_show_a_failure_and_its_end(servers):
     wait_for("each role has done some work", working_roles, expected={"om", "scm", "datanode", "s3", "fs"})
     assert {it["role"] for it in tasks(f"--role om --host {tasks()[0]['host']}")} == {"om"}
     assert {"conversion of objects", "delivery of access logs"} <= {it["name"] for it in tasks("--role s3")}
+    expected = {"fsck", "leadership handover", "rack refresh", "removal of drained disks"}
+    wait_for("the roles list these tasks too", lambda: expected <= {it["name"] for it in tasks()})
     assert_failed(server.attempt("admin task list --host nowhere"), "host list")
 
     def topology():

@@ -2,8 +2,11 @@
 //!
 //! A task does its work in *steps*. [`Task::run`] and [`Task::every`] schedule them. A task that has a schedule of its
 //! own, or a thread, passes each step to [`Task::step`] or [`Task::step_blocking`]. All four record the outcome and log
-//! a failure, so a step only returns its error.
+//! a failure, so a step only returns its error. A step that continues after an error, for example with the next bucket,
+//! passes it to [`Task::fail_item`].
 
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,6 +25,9 @@ pub const TASKS_MAX: usize = 256;
 pub const TEXT_MAX: usize = 500;
 /// A task is stuck once its steps have failed for this long without a success.
 const STUCK_AFTER: Duration = Duration::from_secs(5 * 60);
+/// How long a task is listed as failing after one of its items has failed. It exceeds the longest pause before an item
+/// is retried, which is the five minutes of an access log.
+const ITEM_FAILURE_TTL: Duration = Duration::from_secs(6 * 60);
 /// The longest time that [`Task::run`] sleeps, because a wake-up may be lost or this member may become the leader.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The pauses after failed steps of [`Task::run`].
@@ -42,7 +48,7 @@ pub enum Step {
 ///
 /// It is a field of the role's settings, but is not itself a setting, so all values compare as equal.
 #[derive(Clone, Default, Debug)]
-pub struct TaskList(Arc<Mutex<Vec<Weak<Mutex<TaskStatus>>>>>);
+pub struct TaskList(Arc<Mutex<Vec<Weak<Entry>>>>);
 
 impl PartialEq for TaskList {
     fn eq(&self, _: &Self) -> bool {
@@ -59,16 +65,23 @@ impl TaskList {
     /// Adds one of several tasks of the same name. `subject`, such as a disk, tells it from the others.
     pub fn add_for(&self, name: &'static str, subject: &str, clock: &Arc<dyn Clock>) -> Task {
         let status = TaskStatus { name: name.to_owned(), subject: shorten(subject), ..TaskStatus::default() };
-        let status = Arc::new(Mutex::new(status));
+        let entry =
+            Arc::new(Entry { status: Mutex::new(status), item_failed_at: Mutex::new(None), clock: clock.clone() });
         let mut tasks = self.0.lock();
         tasks.retain(|task| task.strong_count() != 0);
-        tasks.push(Arc::downgrade(&status));
-        Task { status, clock: clock.clone(), failing_since: Mutex::new(None), warnings: RateLimit::every_ms(60_000) }
+        tasks.push(Arc::downgrade(&entry));
+        Task {
+            entry,
+            failing_since: Mutex::new(None),
+            has_failed_item: AtomicBool::new(false),
+            awaits_upgrade: false,
+            warnings: RateLimit::every_ms(60_000),
+        }
     }
 
     /// Returns the status of up to [`TASKS_MAX`] tasks, the stuck ones first.
     pub fn report(&self) -> Vec<TaskStatus> {
-        let mut tasks: Vec<_> = self.0.lock().iter().filter_map(|task| Some(task.upgrade()?.lock().clone())).collect();
+        let mut tasks: Vec<_> = self.0.lock().iter().filter_map(|task| Some(task.upgrade()?.report())).collect();
         tasks.sort_by_key(|task| !task.is_stuck);
         tasks.truncate(TASKS_MAX);
         tasks
@@ -79,19 +92,56 @@ fn shorten(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_MAX)].to_owned()
 }
 
+/// The part of a task that its list reads.
+struct Entry {
+    status: Mutex<TaskStatus>,
+    /// The boot time at which an item last failed.
+    item_failed_at: Mutex<Option<Duration>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Entry {
+    fn report(&self) -> TaskStatus {
+        let mut status = self.status.lock().clone();
+        if self.item_failed_at.lock().is_some_and(|at| self.clock.boot() < at + ITEM_FAILURE_TTL) {
+            status.set_state(TaskState::Failing);
+        }
+        status
+    }
+}
+
 /// One background task.
 pub struct Task {
-    status: Arc<Mutex<TaskStatus>>,
-    clock: Arc<dyn Clock>,
+    entry: Arc<Entry>,
     /// The boot time of the first failure since the last success.
     failing_since: Mutex<Option<Duration>>,
+    /// Whether an item has failed since the last step ended.
+    has_failed_item: AtomicBool,
+    awaits_upgrade: bool,
     warnings: RateLimit,
 }
 
 impl Task {
+    /// Makes the task stand by on `NotSupported`, because it sends a request that a manager of an earlier release or
+    /// layout refuses. For other tasks, that error is a failure.
+    #[must_use]
+    pub fn awaiting_upgrade(self) -> Self {
+        Self { awaits_upgrade: true, ..self }
+    }
+
+    /// Records the error of one item, such as a bucket or a replica. The caller logs it.
+    ///
+    /// The step counts as failed, and the task is listed as failing until no item has failed for six minutes. It
+    /// neither backs off nor becomes stuck, because other items may work and any user may be able to cause the error.
+    pub fn fail_item(&self, error: impl Display) {
+        self.record_error(&error.to_string());
+        self.has_failed_item.store(true, Ordering::Relaxed);
+        *self.entry.item_failed_at.lock() = Some(self.entry.clock.boot());
+    }
+
     /// Describes how much work is left, as in `3 buckets left`. An empty text means none.
     pub fn set_progress(&self, text: &str) {
-        self.status.lock().progress = shorten(text);
+        self.entry.status.lock().progress = shorten(text);
     }
 
     /// Calls `step` until `shutdown` is cancelled, without interrupting a call. Sleeps between the calls as each
@@ -160,18 +210,19 @@ impl Task {
 
     /// Records that the task skips its steps, because another member leads. That ends a failure.
     pub fn stand_by(&self) {
+        *self.entry.item_failed_at.lock() = None;
         self.end_failure(TaskState::Standby);
     }
 
     fn end_failure(&self, state: TaskState) {
         *self.failing_since.lock() = None;
-        let mut status = self.status.lock();
+        let mut status = self.entry.status.lock();
         status.set_state(state);
         status.is_stuck = false;
     }
 
     fn begin(&self) {
-        let mut status = self.status.lock();
+        let mut status = self.entry.status.lock();
         // A retry does not end a failure.
         if status.state() != TaskState::Failing {
             status.set_state(TaskState::Running);
@@ -180,35 +231,40 @@ impl Task {
 
     /// Records the outcome of a step that the caller has run itself. Returns `None` if it has failed.
     pub fn record<T>(&self, outcome: Result<T>) -> Option<T> {
+        let has_failed_item = self.has_failed_item.swap(false, Ordering::Relaxed);
         match &outcome {
+            Ok(_) if has_failed_item => {
+                self.end_failure(TaskState::Idle);
+                self.entry.status.lock().failures += 1;
+            }
             Ok(_) => {
                 self.end_failure(TaskState::Idle);
-                let mut status = self.status.lock();
+                let mut status = self.entry.status.lock();
                 status.steps += 1;
-                status.last_success_ms = self.clock.now_ms();
+                status.last_success_ms = self.entry.clock.now_ms();
             }
             Err(error) if error.code == ErrorCode::NotLeader => self.stand_by(),
             // The work waits for an upgrade. That is no failure, but the list shows the reason.
-            Err(error) if error.code == ErrorCode::NotSupported => {
+            Err(error) if error.code == ErrorCode::NotSupported && self.awaits_upgrade => {
                 self.stand_by();
-                self.record_error(error);
+                self.record_error(&error.message);
             }
             Err(error) => self.fail(error),
         }
         outcome.ok()
     }
 
-    fn record_error(&self, error: &Error) {
-        let mut status = self.status.lock();
-        status.last_error = shorten(&error.message);
-        status.last_error_ms = self.clock.now_ms();
+    fn record_error(&self, message: &str) {
+        let mut status = self.entry.status.lock();
+        status.last_error = shorten(message);
+        status.last_error_ms = self.entry.clock.now_ms();
     }
 
     fn fail(&self, error: &Error) {
-        self.record_error(error);
-        let now = self.clock.boot();
+        self.record_error(&error.message);
+        let now = self.entry.clock.boot();
         let is_stuck = now.saturating_sub(*self.failing_since.lock().get_or_insert(now)) >= STUCK_AFTER;
-        let mut status = self.status.lock();
+        let mut status = self.entry.status.lock();
         status.set_state(TaskState::Failing);
         status.is_stuck = is_stuck;
         status.failures += 1;
@@ -253,11 +309,45 @@ mod tests {
         let status = list.report().remove(0);
         assert_eq!((status.steps, status.failures, status.last_error.len()), (1, 4, TEXT_MAX));
         assert_eq!((status.last_success_ms, status.last_error_ms), (6 * 60_000, 15 * 60_000));
+        let task = task.awaiting_upgrade();
         task.step_blocking(|| Err::<(), _>(Error::new(ErrorCode::NotSupported, "finalize first")));
         let status = list.report().remove(0);
         assert_eq!((status.state(), status.failures, &*status.last_error), (TaskState::Standby, 4, "finalize first"));
         drop(task);
         assert_eq!(list.report(), []);
+    }
+
+    #[test]
+    fn an_unsupported_step_is_a_failure_by_default() {
+        let clock = Arc::new(ManualClock::at(0));
+        let list = TaskList::default();
+        let task = list.add("backup", &(clock.clone() as Arc<dyn Clock>));
+        for is_stuck in [false, true] {
+            task.record::<()>(Err(Error::new(ErrorCode::NotSupported, "unknown format")));
+            let status = list.report().remove(0);
+            assert_eq!((status.state(), status.is_stuck), (TaskState::Failing, is_stuck));
+            clock.advance(5 * 60_000);
+        }
+    }
+
+    #[test]
+    fn a_failing_item_shows_between_its_retries_but_never_makes_the_task_stuck() {
+        let clock = Arc::new(ManualClock::at(0));
+        let list = TaskList::default();
+        let task = list.add("delivery", &(clock.clone() as Arc<dyn Clock>));
+        for minute in 0..15 {
+            if minute % 5 == 0 {
+                task.fail_item("the quota is full");
+            }
+            assert_eq!(task.record(Ok(())), Some(()));
+            clock.advance(60_000);
+            let status = list.report().remove(0);
+            assert_eq!((status.state(), status.is_stuck), (TaskState::Failing, false), "{minute}");
+        }
+        clock.advance(60_000);
+        let status = list.report().remove(0);
+        assert_eq!((status.state(), &*status.last_error), (TaskState::Idle, "the quota is full"));
+        assert_eq!((status.steps, status.failures), (12, 3));
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,8 +17,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{FsckPhase, FsckStatus, FsckTotals};
+use ozone_rpc::background;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -200,17 +202,18 @@ pub(crate) async fn run_loop<L: Log>(
     datanodes: DatanodeClient,
     shutdown: CancellationToken,
 ) {
+    let listed = crate::background::task(&service.shared, "fsck");
     let running = async {
         loop {
             service.runs.has_task.notified().await;
-            step(&service, &datanodes, LIMITS).await;
+            listed.step(step(&service, &datanodes, LIMITS, &listed).map(Ok)).await;
         }
     };
     shutdown.run_until_cancelled(running).await;
 }
 
 /// Executes the task of the latest run, if it has one.
-async fn step<L: Log>(service: &FsckService<L>, datanodes: &dyn Datanodes, limits: Limits) {
+async fn step<L: Log>(service: &FsckService<L>, datanodes: &dyn Datanodes, limits: Limits, listed: &background::Task) {
     let Some(run) = service.runs.latest.lock().clone() else { return };
     let Some(task) = run.task.lock().take() else { return };
     let job = Job { service, datanodes, run: &run, limits };
@@ -239,5 +242,9 @@ async fn step<L: Log>(service: &FsckService<L>, datanodes: &dyn Datanodes, limit
                 run.fail(&error.message);
             }
         },
+    }
+    // The run fails as an item, because nothing retries it, and so a stuck task would stay in the status.
+    if run.phase() == FsckPhase::Failed {
+        listed.fail_item(run.status().error);
     }
 }

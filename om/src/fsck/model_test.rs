@@ -66,8 +66,12 @@ impl Test {
     }
 
     async fn finish(&self, id: u64) -> FsckStatus {
-        step(&self.om.fsck, &*self.cluster, LIMITS).await;
-        self.om.fsck.get_fsck(om::GetFsck { id }).await.unwrap()
+        let tasks = ozone_rpc::background::TaskList::default();
+        let listed = tasks.add("fsck", &self.om.shared.env.clock);
+        step(&self.om.fsck, &*self.cluster, LIMITS, &listed).await;
+        let status = self.om.fsck.get_fsck(om::GetFsck { id }).await.unwrap();
+        assert_eq!(tasks.report()[0].last_error, status.error, "the task list must show the run's error");
+        status
     }
 
     async fn run(&self, request: om::StartFsck) -> FsckStatus {

@@ -210,7 +210,7 @@ async fn events_are_dropped_while_their_author_may_not_list_the_bucket() {
     dispatcher.step(&om.access).await.unwrap();
     assert_eq!(dispatcher.step(&om.access).await.unwrap().0, ["hook"]);
     // The receiver accepts nothing, so only dropping the event empties the queue.
-    Worker::new(&om.shared.config, "hook").step(&om.access).await.unwrap();
+    Worker::new(&om.shared, "hook").step(&om.access).await.unwrap();
     assert_eq!(dispatcher.step(&om.access).await.unwrap().0, [""; 0]);
     assert_eq!(lake.stop_causes().await.len(), 1);
 }

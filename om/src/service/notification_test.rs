@@ -7,6 +7,7 @@ use ozone_common::ErrorCode;
 use ozone_proto::om::v1::notification::Rule;
 use ozone_proto::om::v1::om_request::Op;
 use ozone_proto::om::v1::{self as om, OmRequest, SettingKind};
+use ozone_proto::scm::v1::TaskState;
 use ozone_rpc::session::{IncomingCall, Peer};
 use prost::Message;
 
@@ -96,9 +97,13 @@ async fn a_failing_target_is_retried_and_affects_no_other() {
         fixture.call(request).await.unwrap();
     }
     assert_eq!(dispatch(&fixture).await, ["flaky", "healthy"]);
-    let mut workers = ["flaky", "healthy"].map(|target| Worker::new(&fixture.om.shared.config, target));
+    let mut workers = ["flaky", "healthy"].map(|target| Worker::new(&fixture.om.shared, target));
     let (_, rejected) = tokio::join!(workers[0].step(&fixture.om.access), flaky.respond(500));
     assert_eq!(workers[0].step(&fixture.om.access).await.unwrap(), Step::After(1000));
+    let tasks = fixture.om.shared.config.tasks.report();
+    let states = Vec::from_iter(tasks.iter().map(|task| (&*task.subject, task.state())));
+    assert_eq!(states, [("flaky", TaskState::Failing), ("healthy", TaskState::Idle)]);
+    assert!(tasks[0].last_error.contains("responded with 500"), "{tasks:?}");
     for (worker, receiver) in workers.iter_mut().zip([&flaky, &healthy]).rev() {
         let receive = async { [receiver.respond(200).await.message, receiver.respond(200).await.message] };
         let (_, [created, removed]) = tokio::join!(worker.step(&fixture.om.access), receive);
@@ -120,12 +125,12 @@ async fn keeps_the_events_of_a_removed_target_and_drops_those_of_an_excluded_vol
     let webhook = fixture.om.shared.config.webhooks["hook"].clone();
     let fixture = fixture.rebuild(|shared| shared.config.webhooks.clear());
     assert_eq!(dispatch(&fixture).await, ["hook"]);
-    Worker::new(&fixture.om.shared.config, "hook").step(&fixture.om.access).await.unwrap();
+    Worker::new(&fixture.om.shared, "hook").step(&fixture.om.access).await.unwrap();
     assert_eq!(queued(&fixture), 1);
     // The receiver never responds, so the event disappears only if it is dropped.
     let webhook = Webhook { volumes: Some(vec!["acme".into()]), ..webhook };
     let fixture = fixture.rebuild(|shared| drop(shared.config.webhooks.insert("hook".into(), webhook)));
-    Worker::new(&fixture.om.shared.config, "hook").step(&fixture.om.access).await.unwrap();
+    Worker::new(&fixture.om.shared, "hook").step(&fixture.om.access).await.unwrap();
     assert_eq!(queued(&fixture), 0);
 }
 
@@ -134,7 +139,7 @@ async fn only_a_gateway_can_name_the_source_address() {
     let receiver = Receiver::bind().await;
     let fixture = setup(1000, |config| drop(config.webhooks.insert("hook".into(), receiver.url().as_str().into())));
     fixture.call(create_bucket(address(), vec![rule("hook")])).await.unwrap();
-    let mut worker = Worker::new(&fixture.om.shared.config, "hook");
+    let mut worker = Worker::new(&fixture.om.shared, "hook");
     for (peer, expected) in [(gateway(), ["192.0.2.1", "ID", "G"]), (client(1, "alice"), ["127.0.0.1", "ID", ""])] {
         let origin = ozone_proto::om::v1::CallOrigin {
             address: "::ffff:192.0.2.1".into(),

@@ -12,6 +12,7 @@ use ozone_client::upload::Sink;
 use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
 use ozone_md5::md5;
+use ozone_rpc::background::Task;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
@@ -129,16 +130,15 @@ impl<B: Backend> LogService<B> {
                 _ = ticks.tick() => (false, true),
             };
             let batches = stream::iter(self.access_log.take(include_failed));
-            // The failure of one bucket's log is a problem of its own in the status.
-            task.step(batches.for_each_concurrent(DELIVERIES_MAX, |batch| self.deliver_or_requeue(batch)).map(Ok))
-                .await;
+            let deliveries = batches.for_each_concurrent(DELIVERIES_MAX, |batch| self.deliver_or_requeue(batch, &task));
+            task.step(deliveries.map(Ok)).await;
             if is_shutting_down {
                 return;
             }
         }
     }
 
-    async fn deliver_or_requeue(&self, batch: Batch) {
+    async fn deliver_or_requeue(&self, batch: Batch, task: &Task) {
         let Err(error) = self.deliver_batch(&batch).await else {
             if batch.has_failed {
                 self.report_delivery(&batch, String::new()).await;
@@ -150,6 +150,7 @@ impl<B: Backend> LogService<B> {
         let bucket = &batch.bucket;
         let to = &batch.destination.bucket;
         tracing::warn!(%error, bucket, to, will_retry, "failed to deliver an access log");
+        task.fail_item(format_args!("bucket /{}/{bucket}: {error}", batch.volume));
         if will_retry { self.access_log.requeue(batch) } else { self.access_log.discard(&batch) }
     }
 
@@ -333,10 +334,14 @@ mod tests {
         // The OM learns of each failure, and of the success that ends them.
         let full = ozone_common::Error::new(ErrorCode::QuotaExceeded, "the quota is full");
         gateway.logs.access_log.record(&line, &batch.destination);
+        let tasks = ozone_rpc::background::TaskList::default();
+        let task = tasks.add("delivery", &gateway.shared.env.clock);
         for failure in [Some(full), None] {
             fixture.backend.state.lock().fail_commit = failure;
-            gateway.logs.deliver_or_requeue(gateway.logs.access_log.take(true).pop().unwrap()).await;
+            gateway.logs.deliver_or_requeue(gateway.logs.access_log.take(true).pop().unwrap(), &task).await;
         }
+        let listed = tasks.report().remove(0).last_error;
+        assert!(listed.starts_with("bucket /s3v/bucket: ") && listed.contains("is full"), "{listed}");
         let reports = fixture.backend.state.lock().log_reports.clone();
         assert!(matches!(&reports[..], [failed, ended] if failed.cause.contains("is full") && ended.cause.is_empty()));
         assert_eq!((&*reports[0].bucket, reports[0].destination.as_ref()), ("bucket", Some(&batch.destination)));

@@ -61,7 +61,7 @@ pub async fn run_listed(
     tasks: TaskList,
     shutdown: CancellationToken,
 ) {
-    let task = tasks.add("conversion of objects", &client.inner.env.clock);
+    let task = tasks.add("conversion of objects", &client.inner.env.clock).awaiting_upgrade();
     let pacer = Pacer::new(Box::new(bandwidth));
     let mut backoff = Backoff::new(BACKOFF);
     let request = om::LeaseWork { limit: BATCH_ITEMS, bytes_max: BATCH_BYTES };

@@ -239,6 +239,12 @@ impl Fixture {
         self.store.as_ref().expect("the store should be open")
     }
 
+    /// Returns the names of the tasks that are listed as failing.
+    pub(crate) fn failing_tasks(&self) -> Vec<String> {
+        let tasks = self.store().shared().options.tasks.report().into_iter();
+        tasks.filter(|task| task.state() == ozone_proto::scm::v1::TaskState::Failing).map(|task| task.name).collect()
+    }
+
     /// Runs one maintenance tick on every volume, and one step of any replica move.
     pub(crate) fn run_background(&mut self) {
         let shared = self.store().shared().clone();

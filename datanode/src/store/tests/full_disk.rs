@@ -309,6 +309,7 @@ fn retries_hole_punching_after_disk_was_full() {
     fixture.disk.faults.clear();
     fixture.run_background();
     assert!(!is_punched(&fixture), "punching must have failed on the full disk");
+    assert_eq!(fixture.failing_tasks(), ["maintenance and compaction"]);
     fixture.clock.advance(10_000);
     fixture.run_background();
     assert!(is_punched(&fixture), "punching must be retried without another delete");

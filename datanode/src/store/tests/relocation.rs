@@ -231,6 +231,7 @@ fn corrupt_replica_is_reported_instead_of_moved() {
     assert!(!start_move(&fixture, 1, || ()));
     fixture.run_until_idle();
     assert_eq!((current_volume(&fixture), fixture.report(1).unwrap().state), (0, ReplicaState::Unhealthy));
+    assert_eq!(fixture.failing_tasks(), ["disk balancing and drains"]);
     assert_eq!(replica_dirs(&fixture).len(), 1);
 }
 
@@ -255,6 +256,7 @@ fn balancer_fills_added_disks() {
         fixture.disk.create_dir_all(&Fixture::volume_path(volume).join("containers/0000000014")).unwrap();
     }
     assert!(!balancer.step());
+    assert_eq!(fixture.failing_tasks(), ["disk balancing and drains"]);
     let mut moves = 0;
     while balancer.step() {
         fixture.run_until_idle();

@@ -146,8 +146,9 @@ pub(crate) async fn run_loop<L: Log>(service: Arc<AccessService<L>>, wakers: Arc
 
 /// Starts the worker of a target, and returns the signal that wakes it.
 fn spawn_worker<L: Log>(service: &Arc<AccessService<L>>, target: &str, shutdown: &CancellationToken) -> Arc<Notify> {
-    let worker = Mutex::new(Worker::new(&service.shared.config, target));
-    let delivery = service.shared.config.tasks.add_for("event delivery", target, &service.shared.env.clock);
+    let worker = Worker::new(&service.shared, target);
+    let delivery = worker.task.clone();
+    let worker = Mutex::new(worker);
     let waker = Arc::new(Notify::new());
     let tasks = &service.shared.tasks;
     let service = service.clone();

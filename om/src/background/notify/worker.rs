@@ -1,21 +1,22 @@
 //! The delivery loop of one target. Each round reads events from the target's queues, sends them, and removes the ones
 //! that the target accepted.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, counter, gauge};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::SettingKind;
+use ozone_rpc::background::Task;
 
 use super::backlog::{Backlog, Batch, Outcome, Round, Settled};
 use super::{accepts_volume, kafka, report_dropped, scan, webhook};
 use crate::background::Step;
-use crate::config::Config;
 use crate::core::DropReason;
 use crate::core::command::Command;
 use crate::log::Log;
-use crate::service::AccessService;
+use crate::service::{AccessService, Shared};
 
 /// The receiver of a target's events.
 enum Sink {
@@ -27,6 +28,7 @@ enum Sink {
 
 /// Delivers the events of one target.
 pub(crate) struct Worker {
+    pub(super) task: Arc<Task>,
     target: String,
     sink: Sink,
     backlog: Backlog,
@@ -46,7 +48,9 @@ pub(super) fn metrics(target: &str) -> (Gauge, Counter, Counter) {
 }
 
 impl Worker {
-    pub(crate) fn new(config: &Config, target: &str) -> Self {
+    pub(crate) fn new<L: Log>(shared: &Shared<L>, target: &str) -> Self {
+        let config = &shared.config;
+        let task = Arc::new(config.tasks.add_for("event delivery", target, &shared.env.clock));
         let sink = match (config.webhooks.get(target), config.kafka_topics.get(target)) {
             (Some(webhook), _) => Sink::Webhook(webhook::Sender::new(webhook.clone())),
             (None, Some(topic)) => Sink::Kafka(kafka::Producer::new(topic.clone())),
@@ -55,7 +59,7 @@ impl Worker {
         let (queued, delivered, failures) = metrics(target);
         let backlog = Backlog::default();
         let warnings = RateLimit::every_ms(10_000);
-        Self { target: target.to_owned(), sink, backlog, warnings, queued, delivered, failures }
+        Self { task, target: target.to_owned(), sink, backlog, warnings, queued, delivered, failures }
     }
 
     /// Runs one round.
@@ -137,12 +141,13 @@ impl Worker {
         sent.unwrap_or_else(|error| Outcome::Failed(error).for_all(batches))
     }
 
-    /// Updates the metrics and logs a failure.
+    /// Updates the metrics, and lists and logs a failure.
     fn record(&self, batch: &Batch, outcomes: &[Outcome]) {
         self.delivered.increment(outcomes.iter().filter(|outcome| **outcome == Outcome::Delivered).count() as u64);
         let mut results = batch.events.iter().zip(outcomes);
         let Some((event, error)) = results.find_map(|(event, outcome)| Some((event, outcome.error()?))) else { return };
         self.failures.increment(1);
+        self.task.fail_item(format_args!("bucket /{}/{}: {}", batch.queue.volume, batch.queue.bucket, error.message));
         if let Some(suppressed) = self.warnings.pass() {
             tracing::warn!(
                 %error,
