@@ -184,8 +184,8 @@ impl FileSystem {
                 let bucket = Some(bucket.clone());
                 let path = path.clone();
                 let start_after = Bytes::copy_from_slice(after);
-                match self.directory_page(ctx, om::ListEntries { bucket, path, start_after, limit, with_blocks }).await
-                {
+                let request = om::ListEntries { bucket, path, start_after, limit, with_blocks };
+                match self.directory_page(ctx, location, request).await {
                     Err(error) if error.code == ErrorCode::NotADirectory => {
                         let file = self.inode(ctx, location).await?.with_name(Bytes::new());
                         Ok(LocatedListing::without_blocks(
@@ -210,11 +210,23 @@ impl FileSystem {
         path.is_empty() && self.client.info_bucket(ctx, request).await.is_ok_and(|info| info.source.is_some())
     }
 
-    async fn directory_page(&self, ctx: &CallContext, request: om::ListEntries) -> Result<LocatedListing, Error> {
+    async fn directory_page(
+        &self,
+        ctx: &CallContext,
+        directory: &ResolvedPath,
+        request: om::ListEntries,
+    ) -> Result<LocatedListing, Error> {
         match self.client.list_entries(ctx, request.clone()).await {
             // An OM of release 0.1.1 or earlier does not know the operation.
             Err(error) if error.code == ErrorCode::NotSupported => {
-                let om::ListEntries { bucket, path, start_after, limit, .. } = request;
+                let om::ListEntries { bucket, path, mut start_after, limit, .. } = request;
+                // Release 0.1.0 sorts a directory by its name with a slash, and would otherwise return it again.
+                if !start_after.is_empty()
+                    && let Ok(last) = directory.join(&start_after)
+                    && Box::pin(self.status(ctx, &last)).await.is_ok_and(|status| status.is_directory)
+                {
+                    start_after = [&start_after[..], b"/"].concat().into();
+                }
                 let page = self.client.list_status(ctx, om::ListStatus { bucket, path, start_after, limit }).await?;
                 Ok(LocatedListing::without_blocks(page.keys.into_iter().map(Inode::from).collect(), page.truncated))
             }

@@ -36,6 +36,18 @@ async fn lists_without_blocks_at_an_om_of_an_earlier_release() {
     assert_eq!((names, page.blocks, page.more), (vec![Bytes::from("k")], None, false));
 }
 
+#[tokio::test]
+async fn an_om_of_the_first_release_lists_each_entry_once() {
+    let cluster = Cluster::start(3, tuning()).await;
+    cluster.om.state.lock().entries = vec!["a", "a.old", "d.old", "d/", "e"];
+    let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
+    let root = fs.find("/vol/bucket").unwrap();
+    for (after, next) in [("", "a"), ("a", "a.old"), ("a.old", "d.old"), ("d.old", "d"), ("d", "e"), ("b", "d.old")] {
+        let page = fs.list(&ctx(60_000), &root, after.as_bytes(), 1).await.unwrap();
+        assert_eq!(page.entries[0].name, next, "after `{after}`");
+    }
+}
+
 /// The OM renews all leases of a holder together, including a lease whose writer never received the response.
 #[tokio::test]
 async fn writers_do_not_share_a_lease_holder() {
