@@ -9,7 +9,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::authorization_test::{certified, verified};
-use super::policy_test::{Lake, document, get, is_allowed, lake, put, put_with, setting, statement};
+use super::policy_test::{Lake, at, document, get, is_allowed, lake, put, put_with, setting, statement};
 use crate::background::notify::test_support::Receiver;
 use crate::background::notify::{Dispatcher, Worker};
 use crate::background::{self, Step};
@@ -343,6 +343,28 @@ async fn a_log_needs_the_permission_to_see_the_names_in_it() {
     lake.deny("alice", "ListBucket", "lake").await;
     assert!(!may_deliver().await);
     lake.expect("alice", [(logging("logs/"), false)]).await;
+}
+
+/// The gateway names the author to the KMS, where `acme$bob` must not get the permissions of `bob`.
+#[tokio::test]
+async fn the_author_of_a_tenants_log_is_the_tenants_user() {
+    let lake = Lake::new(true).await;
+    let tenant = om::CreateVolume { volume: "acme".into(), tenant: true, ..Default::default() };
+    let change = om::TenantUserChange::AssignUser as i32;
+    let assign = om::ChangeTenantUser { tenant: "acme".into(), user: "bob".into(), change, ..Default::default() };
+    lake.expect("root", [(Op::CreateVolume(tenant), true), (Op::ChangeTenantUser(assign), true)]).await;
+    let create = om::CreateBucket { address: at("acme", "lake"), ..Default::default() };
+    let Op::PutSetting(enable) = logging("logs/") else { unreachable!() };
+    let enable = om::PutSetting { address: at("acme", "lake"), ..enable };
+    lake.expect("acme$bob", [(Op::CreateBucket(create), true), (Op::PutSetting(enable), true)]).await;
+    for is_presumed in [false, true] {
+        let lookup = Op::LookupBucket(om::LookupBucket { address: at("acme", "lake"), known_settings: 0 });
+        let found = lake.send(certified(CertificateRole::S3Gateway, "gateway"), "", None, lookup).await;
+        let Ok(om::om_response::Op::BucketFound(found)) = found else { panic!("{found:?}") };
+        let author = found.log_author.unwrap();
+        assert_eq!((&*found.owner, &*author.user, author.is_presumed), ("bob", "acme$bob", is_presumed));
+        lake.forget_authors();
+    }
 }
 
 #[tokio::test]
