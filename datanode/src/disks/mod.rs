@@ -272,6 +272,7 @@ impl Disks {
 
     /// Changes the list durably. The caller must hold the lock of `identity`.
     fn update_list(&self, change: impl FnOnce(&mut DiskList)) -> Result<()> {
+        debug_assert!(self.identity.is_locked(), "changes of the disk list must not overlap");
         let mut list = self.list.lock().clone();
         change(&mut list);
         list.save(&*self.env.disk, &self.data)?;

@@ -113,6 +113,7 @@ impl<'a> IncomingBlock<'a> {
 
     /// Makes the block final. All its bytes must have been received.
     pub async fn finish(mut self) -> Result<()> {
+        debug_assert!(self.received >= self.stored.length, "block {} must be complete", self.stored.block);
         match self.writer.take() {
             Some(writer) => call_store(|done| writer.finish(self.stored.length.into(), done)).await,
             None => Ok(()),

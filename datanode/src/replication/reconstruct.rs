@@ -120,6 +120,7 @@ pub(super) async fn restore(
     block: BlockId,
     parts: Vec<(u32, Source<'_>, StoredBlock)>,
 ) -> Result<()> {
+    debug_assert!(parts.len() >= code.data(), "too few shards to restore block {block}");
     let shards = parts.into_iter().map(|(number, source, stored)| Shard {
         index: number as usize - 1,
         source,

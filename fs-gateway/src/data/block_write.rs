@@ -167,6 +167,7 @@ pub(super) struct BlockWrite {
 impl BlockWrite {
     /// Starts a write without a client or a backup. The file has the block's first `length` bytes.
     pub fn new(layout: Layout, length: u64) -> Self {
+        debug_assert!(layout.stripe.is_multiple_of(STANDBY_BATCH), "a stripe must consist of whole batches");
         Self {
             layout,
             acks: PendingAcks::new(ClientKind::Other, layout.extent),

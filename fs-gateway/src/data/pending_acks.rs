@@ -210,6 +210,7 @@ impl PendingAcks {
     /// Removes and returns the packets that end at or before `offset`, except for the latest one. Call this only if
     /// [`Self::allows_early_acks`].
     pub fn take_acks_up_to(&mut self, offset: u64) -> Vec<i64> {
+        debug_assert!(!self.has_concurrent_flush, "a packet that may end a flush must wait for a sync");
         self.take_first(
             self.packets
                 .iter()
@@ -289,6 +290,7 @@ impl PendingAcks {
     /// Call when no packet has arrived within [`Self::stall_delay`]. Removes and returns all packets but the latest,
     /// and reduces the following batches unless the client is known to send a whole batch ahead.
     pub fn take_stalled_acks(&mut self) -> Vec<i64> {
+        debug_assert!(self.allows_early_acks(), "a packet that may end a flush must wait for a sync");
         if self.window <= BATCH_PACKETS {
             self.small_batches_for = PROBE_INTERVAL;
         }

@@ -30,6 +30,7 @@ pub(crate) fn require_replication(replication: Replication, layout: u32) -> std:
 }
 
 pub(super) fn allocate_blocks(view: &dyn Read, stamp: Stamp, request: AllocateBlocks) -> Result<Outcome> {
+    debug_assert!(request.usable.is_sorted(), "the usable datanodes must be sorted");
     if request.count == 0 {
         return Ok(Outcome::reject(Error::invalid("cannot allocate 0 blocks; the minimum is 1")));
     }

@@ -93,6 +93,7 @@ struct Filling {
 impl Filling {
     /// Returns the largest filling that fits on the datanodes.
     fn largest(replication: Replication, datanodes: Spaces<'_>) -> Self {
+        debug_assert!(datanodes.is_sorted_by_key(|(domain, _)| *domain), "datanodes must be sorted by failure domain");
         let limits = Limits::new(replication, datanodes.iter().map(|(domain, _)| *domain));
         let replicas = replication.replicas().min(datanodes.len()) as u128;
         let fits = |size: u64| {

@@ -255,6 +255,7 @@ impl Container {
 
     /// Writes the record and updates the index. `before` must be the currently stored record.
     pub(crate) fn put(&self, batch: &mut Batch, before: Option<&Container>) {
+        debug_assert!(before.is_none_or(|before| before.id == self.id), "`before` must be the same container");
         let old = before.and_then(Container::active_key);
         let new = self.active_key();
         if old != new {

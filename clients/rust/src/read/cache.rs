@@ -138,6 +138,7 @@ impl Cache {
         let bytes = Bytes::copy_from_slice(&chunk.bytes);
         let mut state = self.state.lock();
         state.insert(position, bytes, windows);
+        debug_assert_eq!(state.lru.len(), state.extents.len(), "every extent must be evictable");
         while state.size > self.capacity
             && let Some((&oldest, ())) = state.lru.peek_lru()
         {

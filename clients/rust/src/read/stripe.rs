@@ -45,6 +45,10 @@ pub(crate) async fn read(
 ) -> Result<Vec<VerifiedChunk>, Error> {
     let scheme =
         source.scheme.ok_or_else(|| Error::internal("cannot read a stripe of a block that is not erasure-coded"))?;
+    debug_assert!(
+        range.end <= (range.start + 1).next_multiple_of(scheme.stripe_size() as u64),
+        "{range:?} must lie within one stripe"
+    );
     let layout = Layout::new(scheme, source.block.length);
     let mut cells = Vec::with_capacity(scheme.code().data());
     let mut offset = range.start;

@@ -64,6 +64,7 @@ impl ShardWriter {
         durability: Durability,
         allows_fallback: bool,
     ) -> Result<Self, Error> {
+        debug_assert_eq!(replication.scheme(), Some(scheme));
         let (mut pipeline, is_replicated) = match Pipeline::open(client, ctx, replication, durability).await {
             Err(error) if allows_fallback && is_outage(&error) => {
                 let opened = Pipeline::open(client, ctx, replication.small(), durability).await?;

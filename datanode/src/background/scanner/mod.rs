@@ -295,6 +295,7 @@ fn may_lack_segment(volume: &DiskVolume, replica: &Replica) -> bool {
     let segments = replica.totals.lock().segments.clone();
     // The verification that follows reports the error, if it persists.
     let Ok(names) = volume.disk.list(&replica.dir) else { return true };
+    debug_assert!(names.is_sorted(), "a disk must list names in order");
     let mut live = segments.iter().filter(|(_, segment)| segment.row.live > 0);
     live.any(|(number, segment)| names.binary_search(&segment_name(*number, segment.paged)).is_err())
 }

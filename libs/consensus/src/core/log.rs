@@ -208,6 +208,7 @@ impl Log {
 
     /// Drops the terms and cached entries up to `index`, which must be persisted.
     pub(super) fn compact_to(&mut self, index: Index) {
+        debug_assert!(index <= self.persisted, "entry {index} must be persisted before it is compacted");
         self.terms.compact_to(index);
         while self.cache.front().is_some_and(|entry| entry.id.index <= index) {
             self.pop_front();
@@ -220,8 +221,12 @@ impl Log {
 
     /// Takes the entries that no output has contained yet.
     pub(super) fn take_unsaved(&mut self) -> Vec<Entry> {
+        let last = self.last().index;
+        debug_assert!([self.compacted().index, self.persisted, self.submitted, last].is_sorted());
+        debug_assert!(self.cache.back().is_none_or(|entry| entry.id.index == last), "the cache must end with the log");
+        debug_assert!(self.cache.len() as u64 >= last.0 - self.persisted.0, "unpersisted entries must be cached");
         let from = self.submitted.next();
-        self.submitted = self.last().index;
+        self.submitted = last;
         self.read_cached(from, self.submitted, usize::MAX)
     }
 

@@ -311,6 +311,7 @@ impl Raft {
     /// # Errors
     /// Fails if the log cannot be read. The member must then stop.
     pub fn take_committed<L: ReadLog>(&mut self, bytes_max: usize, log: &L) -> Result<Vec<Entry>, L::Error> {
+        debug_assert!([self.last_applied, self.commit, self.log.last().index].is_sorted());
         let to = self.commit.min(self.log.persisted());
         // The entries that follow a snapshot must not be applied until the snapshot is durably installed.
         if self.last_applied >= to || self.install_output > self.durable_output {

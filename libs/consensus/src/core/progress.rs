@@ -81,6 +81,7 @@ impl Progress {
 
     /// Returns whether the leader may send another append, starting at `next`.
     pub(super) fn may_send(&self, inflight_max: usize) -> bool {
+        debug_assert!(self.matched < self.next, "the next entry must follow the match index: {self:?}");
         match &self.mode {
             ReplicationMode::Probe { paused: asked } => !asked,
             ReplicationMode::Stream { in_flight: ends, .. } => ends.len() < inflight_max,

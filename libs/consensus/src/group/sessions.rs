@@ -233,7 +233,8 @@ impl Sessions {
             session.slot_count += 1;
             session.slot_count - 1
         });
-        session.replies.insert(call.sequence, slot);
+        let replaced = session.replies.insert(call.sequence, slot);
+        debug_assert!(replaced.is_none(), "call {} must be executed only once", call.sequence);
         let mut row = ReplyRow {
             sequence: call.sequence,
             lowest_unanswered: session.lowest_unanswered,
@@ -257,6 +258,7 @@ impl Sessions {
     ///
     /// ORDER: `batch` must be the batch that adds the new session, so that the eviction and the addition are atomic.
     fn evict_for_new_session(&mut self, now_ms: u64, batch: &mut Batch) {
+        debug_assert_eq!(self.by_last_call.len(), self.sessions.len(), "each session must be indexed once");
         while self.sessions.len() >= self.sessions_max
             && let Some((_, client)) = self.by_last_call.pop_first()
         {

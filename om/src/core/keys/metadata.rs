@@ -30,7 +30,10 @@ fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChang
         has_default_retention = false;
     }
     let meta = match change {
-        MetaChange::Tags(tags) => MetaRow { tags: tags.clone(), ..meta },
+        MetaChange::Tags(tags) => {
+            debug_assert!(tags.is_sorted(), "tags must be sorted by name");
+            MetaRow { tags: tags.clone(), ..meta }
+        }
         MetaChange::S3Acl(acl) => MetaRow { s3_acl: Some(acl.clone()), ..meta },
         MetaChange::Lock(change) => MetaRow { lock: Some(object_lock::change(tx, bucket, meta.lock, change)?), ..meta },
     };

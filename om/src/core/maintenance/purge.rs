@@ -27,6 +27,7 @@ pub(crate) fn remove_purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<
 
 /// Takes `blocks`, which are sorted, out of the rows `from..=through` of `deleted` and queues them again.
 pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, CoreError> {
+    debug_assert!(blocks.is_sorted(), "the blocks to defer must be sorted");
     let from = deleted::key(from);
     let through = deleted::key(through);
     let view = tx.view;
