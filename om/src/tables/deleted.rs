@@ -132,13 +132,6 @@ pub fn parts_key(sequence: u64, index: u16) -> [u8; 10] {
     key
 }
 
-/// Splits a row key of [`PARTS`] into its sequence number and index.
-pub fn split_parts(key: &[u8]) -> Result<(u64, u16)> {
-    let (sequence, rest) = super::split_u64(PARTS, key)?;
-    let index = rest.try_into().map_err(|_| super::corrupt(PARTS, "row key is not 10 bytes long"))?;
-    Ok((sequence, u16::from_be_bytes(index)))
-}
-
 /// Sorts spans, and merges adjacent or overlapping spans of the same container.
 pub fn merge(spans: &mut Vec<BlockSpan>) {
     spans.sort_unstable_by_key(|span| span.first);
@@ -184,9 +177,8 @@ mod tests {
             DeletedDirectoryRow { not_before_ms: 61_000, bucket: 7, directory: 9, removed: 11, cursor: "k".into() };
         crate::tables::test_support::check_example(&row, "deleted_directory");
         assert_eq!(split(&key(5)).unwrap(), 5);
-        assert_eq!(split_parts(&parts_key(5, 6)).unwrap(), (5, 6));
+        assert_eq!(parts_key(5, 6), [0, 0, 0, 0, 0, 0, 0, 5, 0, 6]);
         assert!(split(&[0; 9]).is_err());
-        assert!(split_parts(&[0; 9]).is_err());
     }
 
     #[test]

@@ -213,7 +213,7 @@ mod tests {
             let _ = part::split(&bytes);
             let _ = snapshot::split_change_key(&bytes);
             let _ = snapshot::split_retained_key(&bytes);
-            let _ = deleted::split_parts(&bytes);
+            let _ = deleted::split(&bytes);
             let _ = pinned::split(&bytes);
             let _ = grant::split_used(&bytes);
         }

@@ -275,22 +275,6 @@ impl<'a> HostCertificates<'a> {
         if self.missing().is_empty() && self.needs_join()? { self.issue_from_secret(secret) } else { Ok(()) }
     }
 
-    /// Replaces the certificates that have expired or are not valid yet, with the root's key in the directory of this
-    /// host's SCM, if it has one. Each role also does this by itself.
-    ///
-    /// # Errors
-    /// Fails if a file is corrupt or cannot be written.
-    pub fn replace_expired(&self) -> Result<()> {
-        let Some(issuer) = self.issuer()? else { return Ok(()) };
-        let now_ms = self.env.clock.now_ms();
-        for (role, identity) in self.identities()? {
-            if let Some(identity) = identity.filter(|identity| !is_scm(role) && !identity.is_valid(now_ms)) {
-                issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?;
-            }
-        }
-        self.refresh_admin()
-    }
-
     /// Returns the certificate IDs that `role` may have on this host. Its directory may be lost.
     pub(crate) fn ids(&self, role: Role) -> Vec<String> {
         let stored = self.directory(role).identity().ok().flatten().map(|identity| identity.subject.id);
@@ -469,6 +453,14 @@ mod tests {
     use ozone_common::env::ManualClock;
 
     use super::*;
+    use crate::certificates::fallback::Fallback;
+
+    fn replace_as_each_role(host: &HostCertificates<'_>) -> Result<()> {
+        for (role, identity) in host.identities()?.into_iter().filter(|(role, _)| !is_scm(*role)) {
+            Fallback::new(&host.directory(role), host.settings, host.env).find(&identity.unwrap().subject)?;
+        }
+        host.refresh_admin()
+    }
 
     #[test]
     fn a_role_knows_only_the_revocation_that_it_has_stored_itself() {
@@ -487,7 +479,7 @@ mod tests {
     fn a_host_with_the_roots_key_replaces_its_invalid_certificates() {
         const SECRET: &[u8] = b"a bootstrap secret";
         let replacements: [fn(&HostCertificates<'_>) -> Result<()>; 2] =
-            [|certificates| certificates.replace_expired(), |certificates| certificates.renew_from_secret(SECRET)];
+            [replace_as_each_role, |certificates| certificates.renew_from_secret(SECRET)];
         for replace in replacements {
             let (directory, env, mut settings) = (tempfile::tempdir().unwrap(), Env::system(), Settings::default());
             settings.cluster.certificates = Some(directory.path().to_owned());
