@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
@@ -62,7 +63,12 @@ def test_history_and_locks_arrive_and_a_second_run_copies_the_difference(minio, 
     done = o3.pull(minio, bucket)
     assert (done["copied"], done["updated"], done["bytes"]) == (1, 2, 5)
     assert observe(o3.s3, bucket) == observe(old, bucket)
-    assert o3.pull(minio, bucket, "--verify")["lines"] == ""
+    sent = []
+    with relay(minio, bytes, lambda data: sent.append(data) or data) as source:
+        assert o3.pull(source, bucket, "--verify")["lines"] == ""
+    # One more read checks the permissions at the start.
+    tag_reads = re.findall(rf"GET /{bucket}/[^? ]+\?\S*tagging".encode(), b"".join(sent))
+    assert len(tag_reads) == len(listing(old, bucket)[0]) + 1
 
 
 @pytest.mark.soak

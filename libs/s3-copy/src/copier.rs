@@ -202,9 +202,15 @@ impl<'a> Item<'a> {
     /// Fails if the user may not read tags or locks, because a GET then omits them without an error. Returns false if
     /// the version no longer exists.
     pub async fn check_permissions(self) -> Result<bool> {
-        for resource in
-            ["tagging", "retention", "legal-hold"].into_iter().take(if self.copier.has_lock { 3 } else { 1 })
-        {
+        Ok(self.check_readable(&["tagging"]).await? && self.check_lock_permissions().await?)
+    }
+
+    async fn check_lock_permissions(self) -> Result<bool> {
+        Ok(!self.copier.has_lock || self.check_readable(&["retention", "legal-hold"]).await?)
+    }
+
+    async fn check_readable(self, resources: &[&'static str]) -> Result<bool> {
+        for &resource in resources {
             match self.original(Method::GET).query(resource, "").fetch().await {
                 Err(error) if error.status() == 403 && self.copier.source.store.is_anonymous() => {
                     self.copier
@@ -293,8 +299,8 @@ impl<'a> Item<'a> {
         if options.mode == Mode::Verify && self.version.size != 0 {
             self.copier.source.store.retry(|| self.compare_data()).await?;
         }
-        if options.mode == Mode::Verify && self.copier.has_lock && !self.version.is_marker {
-            self.check_permissions().await?;
+        if options.mode == Mode::Verify && !self.version.is_marker {
+            self.check_lock_permissions().await?;
         }
         if self.copier.may_write() {
             for (resource, document) in &changes {
