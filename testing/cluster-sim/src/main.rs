@@ -101,6 +101,10 @@ fn seeds(first: u64, count: NonZero<u64>) -> anyhow::Result<RangeInclusive<u64>>
     Ok(first..=first.checked_add(count.get() - 1).with_context(|| format!("the largest seed is {}", u64::MAX))?)
 }
 
+fn all_scenarios_except(except: &[String]) -> Vec<String> {
+    scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).filter(|name| !except.contains(name)).collect()
+}
+
 fn main() -> anyhow::Result<ExitCode> {
     let passed = match Command::parse() {
         Command::Run { seed, count, variant, options } => {
@@ -108,8 +112,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Command::Scenario { mut names, except, seed, count, variant, options } => {
             if names.is_empty() {
-                names = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).collect();
-                names.retain(|name| !except.contains(name));
+                names = all_scenarios_except(&except);
             }
             let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), variant };
             let cases = seeds(seed, count)?.flat_map(|seed| names.iter().map(move |name| case(seed, name)));
@@ -128,4 +131,20 @@ fn main() -> anyhow::Result<ExitCode> {
         }
     };
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn except_leaves_out_only_the_named_scenarios() {
+        let all = all_scenarios_except(&[]);
+        assert_eq!(all.len(), scenarios::ALL.len());
+        let parse = |words: &str| Command::try_parse_from(format!("sim scenario --except {words}").split(' '));
+        let Command::Scenario { except, .. } = parse(&all[..2].join(",")).unwrap() else { panic!("another command") };
+        assert_eq!(all_scenarios_except(&except), all[2..]);
+        assert!(parse("misspelled").is_err());
+        assert!(parse(&all[..2].join(" ")).is_err(), "a run cannot both name and exclude scenarios");
+    }
 }

@@ -207,7 +207,10 @@ pub fn bucket(inline_max: u32) -> BucketInfo {
 
 /// Returns deterministic test data that varies with the offset.
 pub fn pattern(length: usize) -> Vec<u8> {
-    (0..length).map(|i| (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()[6]).collect()
+    let words = (1..=length.div_ceil(8) as u64).map(|i| i.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    let mut bytes = Vec::from_iter(words).into_flattened();
+    bytes.truncate(length);
+    bytes
 }
 
 /// Polls `condition` in real time, so that the wait also works while the clock is frozen.
