@@ -156,7 +156,8 @@ pub async fn listing(call: &Call, request: GetListingRequest) -> HdfsResult<GetL
     Ok(GetListingResponse { dir_list: page(call, &src, &after, PAGE_SIZE, need_location).await? })
 }
 
-/// Returns the same bytes as [`listing`], but uses less CPU time for a page without block locations.
+/// Returns the same bytes as [`listing`], but uses less CPU time for a page without block locations. That is the common
+/// RPC, so it has its own path. WebHDFS and batched listings need the decoded entries.
 pub async fn encoded_listing(call: &Call, request: GetListingRequest) -> HdfsResult<EncodedListingResponse> {
     if request.need_location || tmp::is_top(call, &request.src) {
         let page = listing(call, request).await?.dir_list;

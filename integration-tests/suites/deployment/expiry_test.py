@@ -10,6 +10,9 @@ from harness.server import SETTINGS, form_cluster
 from harness.wait import wait_for
 
 EXPIRY = "ozone_node_certificate_expiry_timestamp_seconds"
+# For tests in which the certificates from a host's join must expire. A test waits this long, so it is short, but it is
+# also the time within which a host must start after its join.
+LIFETIME_S = 20
 
 
 @pytest.mark.soak
@@ -52,7 +55,7 @@ def test_roles_renew_their_certificates_and_recover_from_expiry(three_hosts, dir
 @pytest.mark.soak
 def test_manager_starts_by_itself_after_expiry_and_another_host_joins_again(servers):
     manager, other = servers(2)
-    lifetimes = '[scm]\ncertificate_lifetime = "20s"\nadmin_certificate_lifetime = "20s"\n'
+    lifetimes = f'[scm]\ncertificate_lifetime = "{LIFETIME_S}s"\nadmin_certificate_lifetime = "{LIFETIME_S}s"\n'
     manager.config.write_text(SETTINGS + lifetimes + '[om]\nreplication = "ONE"\n')
     other.variables["OZONE__CLUSTER__ROLES"] = "s3g"
     manager.run(f"init --managers {manager.address}")
@@ -63,7 +66,7 @@ def test_manager_starts_by_itself_after_expiry_and_another_host_joins_again(serv
     ids = [entry["id"] for entry in manager.json("admin cert list")]
     leftover = manager.json("admin token create --role manager --ttl 1s")["token"]
     manager.stop("server")
-    end = time.time() + 20
+    end = time.time() + LIFETIME_S
     wait_for("all certificates have expired", lambda: time.time() > end + 1)
 
     manager.start(OZONE_JOIN_TOKEN=leftover)
@@ -81,13 +84,13 @@ def test_manager_starts_by_itself_after_expiry_and_another_host_joins_again(serv
 def test_manager_that_missed_a_new_root_joins_again(servers, method):
     hosts = servers(3)
     for host in hosts:
-        host.config.write_text(SETTINGS + '[scm]\ncertificate_lifetime = "20s"\nrotation_grace = "3s"\n')
+        host.config.write_text(SETTINGS + f'[scm]\ncertificate_lifetime = "{LIFETIME_S}s"\nrotation_grace = "3s"\n')
         host.variables["OZONE__CLUSTER__ROLES"] = "scm,om"
     first, late = form_cluster(hosts, 3).first, hosts[2]
     first.wait_for_voters(3)
     ids = {entry["id"] for entry in first.json("admin cert list") if entry["role"] != "admin"}
     late.stop("server")
-    end = time.time() + 20
+    end = time.time() + LIFETIME_S
     first.run("admin cert rotate-ca --wait")
     wait_for("the manager's certificates have expired", lambda: time.time() > end + 1)
     first.run("admin cert renew")

@@ -8,6 +8,6 @@ from harness.program import program
 def test_ozone_site(directory):
     with dev_cluster(directory, settings=["fs.always_issue_tokens=true"]) as cluster:
         variables = cluster.environment | {"OZONE_TEST_SITE": str(program())}
-        # The JVMs end before the optimizing compiler pays for itself.
+        # The JVMs end before the optimizing compiler pays for itself. Maven does not read `OZONE_JAVA_OPTIONS`.
         variables["JAVA_TOOL_OPTIONS"] = "-XX:TieredStopAtLevel=1"
         check_contract(cluster.environment["OZONE_OFS_URI"], "Site*", variables=variables)

@@ -61,7 +61,8 @@ impl TenancyResolver {
         Self::new(self.groups.clone())
     }
 
-    /// Discards the cache, after a change to a user, a volume or the set of buckets.
+    /// Discards the cache, after a change to a user, a volume or the set of buckets. It discards all entries, because
+    /// any link may lead through a changed bucket, and each entry takes only a few reads to load again.
     pub fn invalidate(&self) {
         self.tenants.invalidate();
         self.principals.invalidate();
@@ -82,6 +83,7 @@ impl TenancyResolver {
                 (address.volume.as_str(), required.follows_links().then_some(address))
             }
         };
+        // A joined key costs one small allocation. A pair of strings would cost two for each lookup.
         let key = [volume, bucket.map_or("", |address| address.bucket.as_str())].join("/");
         let tenant = self.tenants.get_or_load(&key, now, || {
             let view = view();

@@ -204,6 +204,7 @@ impl<B: Backend> BucketService<B> {
 
     /// Checks that a bucket exists, and returns its object count and used bytes.
     pub(super) async fn head_bucket(&self, request: Request) -> S3Result<Response> {
+        // The counts and the site role must be current. `takes_replicas` is not in this response, but is cached.
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
         let takes_replicas = self.shared.bucket(&request, request.bucket()?.as_str()).await?.takes_replicas;

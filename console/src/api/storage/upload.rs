@@ -2,6 +2,7 @@
 //!
 //! cancel-safe: an object is committed only after its last byte has arrived. The blocks of a request that ends earlier
 //! are released. [`ozone_client::upload`] and [`ozone_s3::upload`] have the code that the S3 gateway shares.
+//! Each sends its own commit, because only the gateway caches buckets and must handle a stale entry.
 
 use std::time::Duration;
 

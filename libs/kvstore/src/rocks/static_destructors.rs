@@ -8,6 +8,8 @@
 //! This module therefore replaces the function that registers the destructors, in every program that links this crate.
 //! That has the effect of clang's `-fno-c++-static-destructors`, but also covers GCC and the prebuilt library. A store
 //! that is open at the exit is left as after a crash.
+//!
+//! The module is built only for glibc, because it needs `on_exit`. O3 supports servers with no other C library.
 
 #![expect(unsafe_code, reason = "replaces functions of the C library")]
 
