@@ -1,13 +1,17 @@
 """A flush that ends with a full packet while another thread writes. The gateway cannot tell it from a plain write."""
 
+import json
 import os
 import select
 import signal
+import socket
 
 import pytest
 from clients.hdfs_writers import SUCCESS, DataNode, NameNode, RemoteError, decode
 
 from harness import s3
+from harness.program import attempt, output
+from harness.tools import tool
 from harness.wait import wait_for
 
 FULL = 64_512
@@ -109,6 +113,55 @@ def test_every_way_to_take_over_a_file_keeps_its_acknowledged_data(gateways):
         recover_lease(stream)
     other.call("setQuota", {1: "/quota", 2: 100, 3: 1 << 30})
     recover_lease(stream)
+
+
+@pytest.mark.soak
+def test_a_gateway_syncs_when_its_client_disconnects(gateways):
+    gateways.start(0)
+    gateways.start(1)
+    stream = Stream(gateways.addresses[0], "/file")
+    assert stream.namenode.length(stream.path) == 0
+    stream.node.socket.shutdown(socket.SHUT_WR)
+    wait_for("the file has all whole packets", lambda: stream.namenode.length(stream.path), expected=len(stream.data))
+
+
+@pytest.mark.soak
+def test_data_survives_a_second_gateway_that_dies_right_after_it_has_resumed_the_file(gateways):
+    om = gateways.cluster.environment["OZONE_OM_ADDRESS"]
+    grpcurl = [tool("grpcurl"), "-plaintext", "-H=ozone-user: root", "-d=@", om]
+    writing = gateways.start(0)
+    gateways.start(1)
+    other, stream = NameNode(gateways.addresses[1], "other"), Stream(gateways.addresses[0], "/file")
+    # This is the first step of a pipeline recovery. It makes the epoch of the recorded write stream stale.
+    resume = {"bucket": {"volume": "s3v", "bucket": "hdfs"}, "lease": stream.file_id, "holder": CLIENT, "epoch": 2}
+    output(attempt([*grpcurl, "ozone.om.v1.OzoneManager/ResumeFile"], stdin=json.dumps(resume)))
+    writing.kill()
+    writing.wait()
+    assert other.length(stream.path) == 0
+    assert other.call("recoverLease", {1: stream.path, 2: other.client}) == {1: [1]}
+    stream.assert_readable(other)
+
+
+@pytest.mark.soak
+def test_pipeline_recovery_reads_unsynced_stripes_from_the_datanodes(gateways):
+    first, second = gateways.addresses
+    writing, standby = gateways.start(0), gateways.start(1)
+    gateways.cluster.ozone("sh", "bucket", "create", "/s3v/coded", "--layout=fso", "--type=EC", "-rxor-2-1-512k")
+
+    def unsynced():
+        # The gateway syncs the stripes of a client that it finds slow.
+        stream = Stream(first, f"/.reserved/volumes/s3v/coded/{os.urandom(8).hex()}")
+        return stream.namenode.length(stream.path) == 0 and stream
+
+    stream = wait_for("a stream has only unsynced stripes", unsynced)
+    for gateway in writing, standby:
+        gateway.kill()
+        gateway.wait()
+    gateways.start(1)
+    other = NameNode(second, CLIENT)
+    stream.recover_pipeline(other)
+    wait_for("the stripes are in the file", lambda: other.length(stream.path) >= len(stream.flushed))
+    stream.assert_readable(other)
 
 
 def test_the_admins_command_keeps_the_acknowledged_data(gateways):

@@ -45,9 +45,9 @@ class Side:
         self.server.start()
         self.server.run(f"health --wait {TIMEOUT}s")
 
-    def define(self, other):
+    def define(self, other, allow="/s3v"):
         keys = {name.replace("AWS", "REMOTE"): value for name, value in other.server.access_key("mover").items()}
-        self.server.run(f"site remote set {other.name} http://{other.server.address}:9878 --allow /s3v", **keys)
+        self.server.run(f"site remote set {other.name} http://{other.server.address}:9878 --allow {allow}", **keys)
 
     def site(self, line):
         return self.server.json(f"site {line}")
@@ -344,6 +344,22 @@ def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides
     switch(west, east)
     assert "ObjectLockMode" not in own.head_object(**where), "the vault's default retention is its own"
     assert own.get_object(Bucket="data", Key="added")["Body"].read() == b"new"
+
+
+@pytest.mark.soak
+def test_a_tenants_user_replicates_only_to_a_remote_that_allows_her_volume(sides):
+    east, west = sides
+    own = east.clients["acme"]
+    west.site("demote /acme/data --writer mover")
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::data"}}
+    request = {"Bucket": "data", "ReplicationConfiguration": {"Role": "west", "Rules": [rule]}}
+    with pytest.raises(ClientError, match="remote"):
+        own.put_bucket_replication(**request)
+    east.define(west, allow="/acme")
+    own.put_bucket_replication(**request)
+    own.put_object(Bucket="data", Key="k", Body=b"x", Tagging="a=b")
+    east.site("status --wait")
+    assert west.view() == east.view()
 
 
 def test_a_mirror_is_verified_while_its_rounds_go_on(sides):
