@@ -92,7 +92,8 @@ impl Bucket {
         ozone_iam::plain_name(user, &self.tenant).unwrap_or(user)
     }
 
-    /// Returns whether `user` is a name of the bucket's owner.
+    /// Returns whether `user` is a name of the bucket's owner. Unlike the owner checks of the OM and of policies, it
+    /// counts neither the volume's owner nor admins.
     pub fn is_owned_by(&self, user: &str) -> bool {
         self.owner_name(user) == self.owner_name(&self.owner)
     }
