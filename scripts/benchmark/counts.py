@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from . import valgrind
+from .errors import BenchmarkError
 from .loads.hadoop import FILES_PER_DIRECTORY, HadoopClient
 from .loads.s3 import Load, S3Client
 from .machine import scratch
@@ -25,10 +26,14 @@ from .valgrind import Counts
 TOLERANCES = {"instructions": 0.15, "system calls": 0.20}
 PASSES = 3
 SMALL_REQUESTS, LISTINGS = 40, 10
-IDLE_SECONDS = 1
+# Every 30 s, the roles render their metrics, which costs more than some workloads. One idle period per pass could meet
+# that job in every pass, but several in a row cannot.
+IDLE_PERIODS, IDLE_SECONDS = 6, 1
 
 Step = tuple[str, int, Callable[[], object]]
 """A workload, its number of requests, and the function that sends them."""
+During = Callable[[Callable[[], object]], tuple[Counts, float]]
+"""A function that runs an action, and returns its counts and its seconds."""
 
 
 def _s3_steps(client: S3Client) -> Iterator[Step]:
@@ -63,13 +68,28 @@ def per_request(passes: Sequence[tuple[Counts, float]], idle: Sequence[tuple[Cou
     return result
 
 
+def count_steps(steps: Sequence[Step], during: During, pause: Callable[[float], object]) -> dict[str, Counts]:
+    """Returns the counts per request of each workload. `during` counts an action, and `pause` waits for some seconds.
+
+    A negative count is an error, because no comparison with it could show a regression.
+    """
+    passes, idle = [], []
+    for _ in range(PASSES):
+        passes.append({workload: during(action) for workload, _, action in steps})
+        idle += [during(partial(pause, IDLE_SECONDS)) for _ in range(IDLE_PERIODS)]
+    result = {name: per_request([one[name] for one in passes], idle, requests) for name, requests, _ in steps}
+    for workload, counts in result.items():
+        if negative := [name for name, count in counts.items() if count < 0]:
+            raise BenchmarkError(
+                f"failed to count the {' and '.join(negative)} of {workload}: the result is negative, because the "
+                "server did more in every idle period than under this load; check its background work"
+            )
+    return result
+
+
 def _count(cluster: Cluster, groups: Sequence[Iterator[Step]]) -> dict[str, Counts]:
     counter = valgrind.Counter(cluster.directory, cluster.pids[0])
-    steps = [step for group in groups for step in group]
-    steps.append(("idle", 1, partial(time.sleep, IDLE_SECONDS)))
-    passes = [{workload: counter.during(action) for workload, _, action in steps} for _ in range(PASSES)]
-    idle = [one["idle"] for one in passes]
-    return {name: per_request([one[name] for one in passes], idle, requests) for name, requests, _ in steps[:-1]}
+    return count_steps([step for group in groups for step in group], counter.during, time.sleep)
 
 
 def measure(installation: Installation, directory: Path, with_s3: bool) -> dict[str, dict[str, Counts]]:

@@ -7,6 +7,7 @@ import os
 import shutil
 import tempfile
 import unittest
+from collections.abc import Callable
 from decimal import Decimal
 from pathlib import Path
 
@@ -21,6 +22,27 @@ from ..network import Traffic
 from ..options import is_full, parse, plan
 from ..processes import Server, run, session_of, wait_for
 from ..rounds import OPTIONAL_LOADS, turn_order
+
+
+def count_with_job(job_seconds: float) -> dict[str, valgrind.Counts]:
+    """Counts requests that cost 100 each, on a fake server that runs an expensive job after each pass."""
+    work = seconds = job_end = 0.0
+
+    def send() -> None:
+        nonlocal work, seconds, job_end
+        work, seconds = work + 10 * 100 + 2 * 5, seconds + 2
+        job_end = seconds + job_seconds
+
+    def pause(duration: float) -> None:
+        nonlocal work, seconds
+        work, seconds = work + duration * (9000 if seconds < job_end else 5), seconds + duration
+
+    def during(action: Callable[[], object]) -> tuple[valgrind.Counts, float]:
+        work_before, start = work, seconds
+        action()
+        return dict.fromkeys(counts.TOLERANCES, work - work_before), seconds - start
+
+    return counts.count_steps([("s3-put", 10, send)], during, pause)
 
 
 class SelectionTest(unittest.TestCase):
@@ -163,6 +185,13 @@ class ChecksTest(unittest.TestCase):
 
         passes, idle = [period(9000, 1), period(1030, 3)], [period(10, 1), period(500, 1)]
         self.assertEqual(counts.per_request(passes, idle, requests=10), dict.fromkeys(counts.TOLERANCES, 100))
+
+    def test_a_job_that_follows_every_pass_does_not_count_as_idle_work(self) -> None:
+        self.assertEqual(count_with_job(job_seconds=3), {"s3-put": dict.fromkeys(counts.TOLERANCES, 100)})
+
+    def test_a_negative_count_is_an_error(self) -> None:
+        with self.assertRaisesRegex(BenchmarkError, "instructions and system calls of s3-put: the result is negative"):
+            count_with_job(job_seconds=1000)
 
     def test_a_count_beyond_its_tolerance_is_a_regression(self) -> None:
         baseline = {"instructions": 1000.0, "system calls": 100.0}
