@@ -83,6 +83,13 @@ groups:
         annotations:
           summary: Objects cannot be converted or moved to another storage class.
           runbook_url: docs/operations/troubleshooting.md#a-conversion-fails-or-stalls
+      - alert: OzoneSnapshotMissed
+        expr: max by (cluster) (ozone_om_snapshots_missed) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Buckets lack a snapshot that their schedule requires.
+          runbook_url: docs/operations/troubleshooting.md#a-scheduled-snapshot-is-missing
       - alert: OzoneSiteFailing
         expr: max by (cluster, bucket) (ozone_om_site_failing) == 1
         for: 15m

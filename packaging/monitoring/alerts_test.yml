@@ -156,6 +156,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ozone_om_snapshots_missed{cluster="a",instance="h1"}', values: 2x20}
+      - {series: 'ozone_om_snapshots_missed{cluster="b",instance="h2"}', values: 0x20}
+    alert_rule_test:
+      - {alertname: OzoneSnapshotMissed, eval_time: 14m, exp_alerts: []}
+      - alertname: OzoneSnapshotMissed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: Buckets lack a snapshot that their schedule requires.
+              runbook_url: docs/operations/troubleshooting.md#a-scheduled-snapshot-is-missing
+
+  - interval: 1m
+    input_series:
       - {series: 'ozone_scm_backup_overdue{cluster="a",instance="h1"}', values: 1x20}
       - {series: 'ozone_scm_backup_overdue{cluster="b",instance="h2"}', values: 0x20}
     alert_rule_test:

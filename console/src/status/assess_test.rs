@@ -322,6 +322,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| progress(e).failed = SOME_KEYS, Safe, "CONVERSION_FAILING"),
     (|e| progress(e).left = SOME_KEYS, Safe, ""),
     (|e| e.work.as_mut().unwrap().stopped_jobs.push("cannot run the rules".into()), Safe, "JOB_STOPPED"),
+    (|e| e.work.as_mut().unwrap().missed_snapshots.push("bucket `/v/a` is full".into()), Safe, "SNAPSHOT_MISSED"),
     (lose_workers, Safe, "CONVERSION_STALLED"),
     (|e| site(e).error = "refused".into(), Safe, "SITE_FAILING"),
     (|e| site(e).lag_ms = 960_000, Safe, ""),

@@ -120,6 +120,7 @@ codes! {
     ConversionFailing "CONVERSION_FAILING" Warning ACT "ozone admin status --json";
     ConversionStalled "CONVERSION_STALLED" Warning ACT "ozone admin status --json";
     JobStopped "JOB_STOPPED" Warning ACT "ozone s3 user list";
+    SnapshotMissed "SNAPSHOT_MISSED" Warning ACT "ozone admin task list";
     SiteFailing "SITE_FAILING" Warning ACT "ozone site status";
     SiteLagging "SITE_LAGGING" Warning WAIT "ozone site status";
     SiteFenced "SITE_FENCED" Warning ACT "ozone site status";

@@ -1,4 +1,5 @@
-//! Reports the conversions of buckets, and the objects that have less redundancy than their bucket asks for.
+//! Reports the OM's work on buckets: stopped jobs, missed snapshots, conversions, and the objects that have less
+//! redundancy than their bucket asks for.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,9 @@ use ozone_client::proto::om::v1::{BucketWork, ConversionState, WorkAmount, WorkP
 use super::model::ConversionStatus;
 use super::problem::{Problem, ProblemCode as Code};
 use super::text::{count, names, quoted};
+
+/// LIMIT: the buckets that the problem of missed snapshots describes.
+const MISSED_SHOWN_MAX: usize = 3;
 
 fn name(work: &BucketWork) -> String {
     work.bucket.as_ref().map(|address| format!("/{}/{}", address.volume, address.bucket)).unwrap_or_default()
@@ -32,11 +36,25 @@ fn objects_in(buckets: &[&BucketWork], field: fn(&WorkProgress) -> Option<WorkAm
     format!("{} in {}", count(keys, "object"), names(&buckets.iter().map(|work| name(work)).collect::<Vec<_>>()))
 }
 
+/// Returns one problem for all buckets that lack a scheduled snapshot, because they usually share the cause.
+fn missed_snapshots(causes: &[String]) -> Option<Problem> {
+    let shown = causes.get(..MISSED_SHOWN_MAX).unwrap_or(causes);
+    let more = if shown.len() < causes.len() { "; and more" } else { "" };
+    (!causes.is_empty()).then(|| {
+        Code::SnapshotMissed.with(format!(
+            "Recent changes cannot be restored: {}{more}. Remove the cause, and O3 takes the snapshot. To \
+             check a bucket, run `ozone sh snapshot schedule show /VOLUME/BUCKET`.",
+            shown.join("; ")
+        ))
+    })
+}
+
 /// Reports the problems, and returns the conversions.
 pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<ConversionStatus> {
     let having = |field| summary.buckets.iter().filter(move |work| amount(work, field).keys > 0);
 
     problems.extend(summary.stopped_jobs.iter().map(|cause| Code::JobStopped.with(format!("O3 {cause}."))));
+    problems.extend(missed_snapshots(&summary.missed_snapshots));
 
     let (converting, idle): (Vec<_>, Vec<_>) = having(|it| it.below).partition(|work| is_converting(work));
     let unlisted = (summary.buckets_below as usize).saturating_sub(converting.len() + idle.len());
@@ -116,6 +134,19 @@ mod tests {
     use ozone_common::Error;
 
     use super::*;
+    use crate::status::problem::Severity;
+
+    #[test]
+    fn missed_snapshots_are_one_warning_that_names_the_first_causes() {
+        for (buckets, expected) in [(1, ": cause 1. Remove"), (4, ": cause 1; cause 2; cause 3; and more. Remove")] {
+            let missed_snapshots = (1..=buckets).map(|number| format!("cause {number}")).collect();
+            let mut problems = Vec::new();
+            assess(&WorkSummary { missed_snapshots, ..Default::default() }, &mut problems);
+            let [problem] = &problems[..] else { panic!("{problems:?}") };
+            assert_eq!((problem.code, problem.severity), ("SNAPSHOT_MISSED", Severity::Warning));
+            assert!(problem.message.contains(expected), "{}", problem.message);
+        }
+    }
 
     #[test]
     fn each_waiting_conversion_is_reported_with_its_own_cause() {
