@@ -33,6 +33,17 @@ pub(crate) struct Paging {
     pub after: Option<String>,
 }
 
+impl Paging {
+    /// Returns `after` for a list whose positions are numbers.
+    pub fn after_number(&self) -> Result<Option<u64>, ApiError> {
+        self.after.as_deref().map(str::parse).transpose().map_err(|_| invalid_after())
+    }
+}
+
+fn invalid_after() -> ApiError {
+    ApiError::bad_request("`after` must be the `next` of an earlier page")
+}
+
 const fn default_limit() -> u32 {
     LIMIT_DEFAULT
 }
@@ -51,5 +62,5 @@ pub(crate) fn encode_cursor(position: &[u8]) -> String {
 
 /// Decodes what [`encode_cursor`] returned.
 pub(crate) fn decode_cursor(cursor: &str) -> Result<Vec<u8>, ApiError> {
-    URL_SAFE_NO_PAD.decode(cursor).map_err(|_| ApiError::bad_request("`after` must be the `next` of an earlier page"))
+    URL_SAFE_NO_PAD.decode(cursor).map_err(|_| invalid_after())
 }

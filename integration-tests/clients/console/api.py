@@ -100,10 +100,12 @@ def create_examples() -> dict[str, str]:
     create("PUT", f"{BUCKET}/object/upload?key=2026/beach.jpg", bob, CONTENT)
     create("PUT", f"{BUCKET}/object/upload?key=2026/large.bin", bob, CONTENT * 10_000)
     create("POST", f"{BUCKET}/snapshots", bob, {"name": "before-cleanup"})
+    create("PUT", f"{BUCKET}/snapshot-schedule", bob, {"tiers": [{"intervalSeconds": 3600, "keep": 24}]})
+    restore = create("POST", f"{BUCKET}/restores", bob, {"snapshot": "before-cleanup"}).json()
     create("POST", "/policies", admin, {"name": "reports-read", "document": POLICY})
     create("PUT", "/group/members?group=analysts&user=bob", admin)
     create("POST", "/tenants", admin, {"name": "acme"})
     create("POST", "/tenants/acme/users", admin, {"user": "bob"})
     upload = create("POST", f"{BUCKET}/uploads", bob, {"key": "2026/film.mp4"}).json()
     node = create("GET", "/nodes", admin).json()["items"][0]
-    return {"uploadId": upload["uploadId"], "node": node["id"]}
+    return {"uploadId": upload["uploadId"], "node": node["id"], "restore": restore["id"]}

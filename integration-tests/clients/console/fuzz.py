@@ -22,6 +22,7 @@ environment = {
     "SCHEMATHESIS_HOOKS": "fuzz_hooks",
     "FUZZ_NODE": generated["node"],
     "FUZZ_UPLOAD": generated["uploadId"],
+    "FUZZ_RESTORE": generated["restore"],
 }
 with tempfile.TemporaryDirectory() as scratch:
     command = [

@@ -13,6 +13,8 @@ EXISTING = {
     "tenant": "acme",
     "key": "2026/beach.jpg",
     "uploadId": os.environ["FUZZ_UPLOAD"],
+    "restore": os.environ["FUZZ_RESTORE"],
+    "snapshot": "before-cleanup",
     "user": "bob",
     "group": "analysts",
     "policy": "reports-read",

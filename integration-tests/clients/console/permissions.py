@@ -12,7 +12,9 @@ from api import ADMIN, BUCKET, CONTENT, basic, call, create_examples, create_use
 PUBLIC = {"POST /session", "GET /session/options", "POST /session/oidc/start", "POST /session/oidc/finish"}
 # These concern only the caller, so their examples name nothing of the other user.
 OWN = {"GET /session", "DELETE /session", "GET /volumes", "GET /volumes/{volume}/buckets"}
-OWN |= {"GET /usage", "GET /usage/small-files", "GET /buckets"}
+OWN |= {"GET /usage", "GET /usage/small-files", "GET /buckets", "GET /volumes/{volume}/buckets/{bucket}/restores"}
+# A volume's default applies to the caller's buckets in it too.
+OWN |= {"GET /volumes/{volume}/snapshot-schedule"}
 # As in S3, every user may create a bucket, and so learns that a name is taken.
 CREATE_BUCKET = "POST /volumes/{volume}/buckets"
 PRIVATE_WORDS = [b"photos", b"beach", b"analysts", b"acme", b"bob", CONTENT]
@@ -80,7 +82,9 @@ for name, method, url, body, operation in operations:
         cases.append(("without the CSRF token", {"Cookie": admin["Cookie"]}, 403))
         cases.append(("with another's CSRF token", {**stranger, "Cookie": admin["Cookie"]}, 403))
     if name not in PUBLIC | OWN:
-        cases.append(("as a stranger", stranger, 409 if name == CREATE_BUCKET else 403))
+        # The restore of another user is treated as missing.
+        refusal = 409 if name == CREATE_BUCKET else 404 if "/restores/{restore}" in name else 403
+        cases.append(("as a stranger", stranger, refusal))
     for case, headers, status in cases:
         response = fetch(method, url, headers, body)
         if response.status != status or set(response.json()) != {"code", "message", "requestId"}:

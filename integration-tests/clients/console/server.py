@@ -4,9 +4,11 @@ import os
 import signal
 import socket
 import sys
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from typing import Any
 
 from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in, ozone
 
@@ -83,6 +85,51 @@ def diffs_of_any_size_are_paged() -> None:
         call("GET", f"{bucket}/snapshots/diff?from=s&after=wrong", admin, expect=400)
 
 
+def pages(method: str, path: str, body: Any = None) -> list[dict[str, Any]]:
+    """Returns all pages of a list. `path` has a query."""
+    found = [call(method, path, basic(*ADMIN), body, expect=200).json()]
+    while found[-1]["next"] is not None:
+        found.append(call(method, f"{path}&after={found[-1]['next']}", basic(*ADMIN), body, expect=200).json())
+    return found
+
+
+def snapshots_and_restores_are_paged() -> None:
+    admin, bucket = basic(*ADMIN), "/volumes/s3v/buckets/paged"
+
+    def values(field: str, method: str, path: str, body: Any = None) -> list[Any]:
+        return [item[field] for page in pages(method, bucket + path, body) for item in page["items"]]
+
+    def restore(request: dict[str, str]) -> Any:
+        progress, deadline = call("POST", f"{bucket}/restores", admin, request, expect=202).json(), time.time() + 60
+        while progress["ended"] is None:
+            assert time.time() < deadline, progress
+            progress = call("GET", f"{bucket}/restores/{progress['id']}", admin, expect=200).json()
+        assert progress["state"] == "done", progress
+        return progress
+
+    call("POST", "/volumes/s3v/buckets", admin, {"name": "paged"}, expect=201)
+    names = ["b", "ab", "c", "a", "d"]
+    for name in names:
+        call("POST", f"{bucket}/snapshots", admin, {"name": name}, expect=201)
+        call("PUT", f"{bucket}/object/upload?key={name}", admin, b"text", expect=200)
+    for freed in ("true", "false"):
+        assert values("name", "GET", f"/snapshots?limit=2&withFreedBytes={freed}") == sorted(names)
+        assert values("name", "GET", f"/snapshots?limit=2&withFreedBytes={freed}&order=newest") == names[::-1]
+    assert values("freedBytes", "GET", "/snapshots?withFreedBytes=true&order=newest") == [0] * 5
+
+    assert values("path", "POST", "/restores/dry-run?limit=2", {"snapshot": "b"}) == sorted(names)
+    assert pages("POST", f"{bucket}/restores/dry-run?limit=2", {"snapshot": "b"})[-1]["counts"]["deleted"] == 5
+    emptied = restore({"snapshot": "b"})
+    undone, idle = restore({"undo": emptied["id"]}), restore({"undo": emptied["id"]})
+    assert [it["done"]["total"] for it in (emptied, undone, idle)] == [5, 5, 0]
+    assert values("id", "GET", "/restores?limit=2") == [it["id"] for it in (idle, undone, emptied)]
+    assert call("POST", f"{bucket}/restores", admin, {"undo": idle["id"]}, expect=409).json()["code"] == "CANNOT_UNDO"
+    for invalid in [{}, {"snapshot": "b", "undo": idle["id"]}, {"undo": emptied["id"], "paths": [{"path": "a"}]}]:
+        call("POST", f"{bucket}/restores", admin, invalid, expect=400)
+    call("POST", f"{bucket}/restores/dry-run?after=AAAA", admin, {"snapshot": "b"}, expect=400)
+    call("GET", f"{bucket}/restores?after=wrong", admin, expect=400)
+
+
 def failed_logins_are_limited() -> None:
     key, guesser = create_user("frank"), "127.0.0.3"
 
@@ -134,6 +181,7 @@ every_response_has_the_security_headers()
 sizes_are_limited()
 an_early_response_announces_the_close()
 diffs_of_any_size_are_paged()
+snapshots_and_restores_are_paged()
 failed_logins_are_limited()
 idle_connections_make_room()
 only_the_status_is_served_without_the_om()

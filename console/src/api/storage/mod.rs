@@ -1,4 +1,4 @@
-//! Volumes, buckets, their settings and snapshots, and the objects in them.
+//! Volumes, buckets, their settings, snapshots and restores, and the objects in them.
 //!
 //! Every handler calls the OM as the caller, and the OM authorizes the call. A snapshot's objects are read like any
 //! others, under the prefix `.snapshot/NAME/`.
@@ -10,6 +10,8 @@ mod download;
 mod lifecycle;
 mod multipart;
 mod objects;
+mod restores;
+mod schedules;
 mod settings;
 mod share;
 mod snapshots;
@@ -36,6 +38,8 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
         .merge(settings::routes())
         .merge(lifecycle::routes())
         .merge(snapshots::routes())
+        .merge(schedules::routes())
+        .merge(restores::routes())
         .merge(objects::routes())
         .merge(delete::routes())
         .merge(download::routes())

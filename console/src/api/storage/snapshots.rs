@@ -1,5 +1,7 @@
 //! A bucket's snapshots, and the differences between them.
 
+use std::cmp::Reverse;
+
 use http::StatusCode;
 use ozone_client::proto::om::v1 as om;
 use serde::{Deserialize, Serialize};
@@ -21,16 +23,39 @@ pub(super) fn routes() -> OpenApiRouter<State> {
         .routes(routes!(diff_snapshots))
 }
 
+/// What has created a snapshot. The OM deletes all but the manual ones by itself.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+enum SnapshotOrigin {
+    Manual,
+    Schedule,
+    Restore,
+}
+
 /// A read-only image of a bucket. Its objects have the prefix `.snapshot/NAME/`.
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 struct Snapshot {
     name: String,
     created: Time,
+    origin: SnapshotOrigin,
+    /// Whether the snapshot belongs to an admin's schedule, so that only admins can delete or rename it.
+    is_protected: bool,
+    /// If requested, the space after replication that deleting only this snapshot would free.
+    freed_bytes: Option<u64>,
+    /// Whether the snapshot alone retains too many keys to add up, so that `freedBytes` is a lower bound.
+    frees_more: bool,
 }
 
 impl From<om::SnapshotInfo> for Snapshot {
     fn from(info: om::SnapshotInfo) -> Self {
-        Self { name: info.name, created: Time(info.created_ms) }
+        let origin = match info.origin() {
+            om::SnapshotOrigin::Manual => SnapshotOrigin::Manual,
+            om::SnapshotOrigin::Schedule => SnapshotOrigin::Schedule,
+            om::SnapshotOrigin::Restore => SnapshotOrigin::Restore,
+        };
+        let om::SnapshotInfo { name, created_ms, is_protected, freed_bytes, frees_more, .. } = info;
+        Self { name, created: Time(created_ms), origin, is_protected, freed_bytes, frees_more }
     }
 }
 
@@ -45,23 +70,95 @@ struct SnapshotName {
     name: String,
 }
 
+/// The order of a list of snapshots.
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+enum SnapshotOrder {
+    Name,
+    Newest,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+struct ListQuery {
+    /// The default is `name`.
+    #[param(inline)]
+    order: Option<SnapshotOrder>,
+    /// Compute `freedBytes`, which costs the OM more work.
+    with_freed_bytes: Option<bool>,
+}
+
 /// List a bucket's snapshots
 #[utoipa::path(
-    get, path = "/volumes/{volume}/buckets/{bucket}/snapshots", tag = "Snapshots", params(BucketPath, Paging),
-    responses((status = 200, description = "The snapshots, ordered by name.", body = Page<Snapshot>)),
+    get, path = "/volumes/{volume}/buckets/{bucket}/snapshots", tag = "Snapshots",
+    params(BucketPath, ListQuery, Paging),
+    responses((status = 200, description = "The snapshots, by default ordered by name.", body = Page<Snapshot>)),
 )]
 async fn list_snapshots(
     state: State,
     caller: Caller,
     Path(path): Path<BucketPath>,
+    Query(query): Query<ListQuery>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Snapshot>>, ApiError> {
-    let start_after = paging.after.unwrap_or_default();
-    let limit = paging.limit;
-    let request = om::ListSnapshots { bucket: Some(path.address()), start_after, limit, ..Default::default() };
-    let list = state.client.list_snapshots(&caller.context(), request).await?;
-    let next = list.snapshots.last().filter(|_| list.truncated).map(|last| last.name.clone());
-    Ok(Json(Page { items: list.snapshots.into_iter().map(Into::into).collect(), next }))
+    let all = om::ListSnapshots { bucket: Some(path.address()), ..Default::default() };
+    let with_freed_bytes = query.with_freed_bytes == Some(true);
+    let (items, next) = match query.order {
+        None | Some(SnapshotOrder::Name) => {
+            let start_after = paging.after.unwrap_or_default();
+            let request = om::ListSnapshots { start_after, limit: paging.limit, with_freed_bytes, ..all };
+            let list = state.client.list_snapshots(&caller.context(), request).await?;
+            let next = list.snapshots.last().filter(|_| list.truncated).map(|last| last.name.clone());
+            (list.snapshots, next)
+        }
+        Some(SnapshotOrder::Newest) => {
+            let (items, next) = newest(&state, &caller, all.clone(), &paging).await?;
+            (if with_freed_bytes { add_freed_bytes(&state, &caller, &all, items).await? } else { items }, next)
+        }
+    };
+    Ok(Json(Page { items: items.into_iter().map(Into::into).collect(), next }))
+}
+
+/// Returns one page of the snapshots, newest first, and the position of the next page. The OM lists them only by name,
+/// so each page reads its whole list.
+async fn newest(
+    state: &State,
+    caller: &Caller,
+    mut request: om::ListSnapshots,
+    paging: &Paging,
+) -> Result<(Vec<om::SnapshotInfo>, Option<String>), ApiError> {
+    let (before, limit) = (paging.after_number()?.unwrap_or(u64::MAX), paging.limit as usize);
+    let (mut page, mut has_more) = (Vec::new(), false);
+    loop {
+        let list = state.client.list_snapshots(&caller.context(), request.clone()).await?;
+        let resume = list.snapshots.last().filter(|_| list.truncated).map(|last| last.name.clone());
+        page.extend(list.snapshots.into_iter().filter(|snapshot| snapshot.moment < before));
+        page.sort_by_key(|snapshot| Reverse(snapshot.moment));
+        has_more |= page.len() > limit;
+        page.truncate(limit);
+        let Some(name) = resume else { break };
+        request.start_after = name;
+    }
+    let next = page.last().filter(|_| has_more).map(|last| last.moment.to_string());
+    Ok((page, next))
+}
+
+/// Reads each snapshot again with its freed space, and leaves out any that was deleted meanwhile.
+async fn add_freed_bytes(
+    state: &State,
+    caller: &Caller,
+    all: &om::ListSnapshots,
+    snapshots: Vec<om::SnapshotInfo>,
+) -> Result<Vec<om::SnapshotInfo>, ApiError> {
+    let mut measured = Vec::with_capacity(snapshots.len());
+    for om::SnapshotInfo { name, .. } in snapshots {
+        // A name sorts before all other names that start with it.
+        let request = om::ListSnapshots { prefix: name.clone(), limit: 1, with_freed_bytes: true, ..all.clone() };
+        let list = state.client.list_snapshots(&caller.context(), request).await?;
+        measured.extend(list.snapshots.into_iter().filter(|found| found.name == name));
+    }
+    Ok(measured)
 }
 
 /// Create a snapshot
@@ -81,7 +178,7 @@ async fn create_snapshot(
 
 /// Delete a snapshot
 ///
-/// The data that only this snapshot holds is deleted permanently.
+/// The data that only this snapshot holds is deleted permanently. Only admins can delete a protected snapshot.
 #[utoipa::path(
     delete, path = "/volumes/{volume}/buckets/{bucket}/snapshots", tag = "Snapshots",
     params(BucketPath, SnapshotName), responses((status = 204, description = "The snapshot was deleted.")),

@@ -101,6 +101,8 @@ export function useGet<P extends PathOf<"get">>(path: P, ...[input, options]: Ar
 /** One page of a list. `previous` and `next` are undefined at the ends. */
 export interface Paged<T> extends Resource<T> {
   page: number;
+  /** The `after` of this page. */
+  after: string | undefined;
   previous: (() => void) | undefined;
   next: (() => void) | undefined;
 }
@@ -117,6 +119,7 @@ export function usePaged<P extends PathOf<"get">>(path: P, ...[input, options]: 
   const paged: Paged<Output<P, "get">> = {
     ...resource,
     page: cursors.length + 1,
+    after: cursors.at(-1),
     previous: cursors.length > 0 ? () => setPosition({ list, cursors: cursors.slice(0, -1) }) : undefined,
     next: typeof next === "string" ? () => setPosition({ list, cursors: [...cursors, next] }) : undefined,
   };

@@ -460,6 +460,51 @@ export interface paths {
     };
     put: operations["set_bucket_replication"];
   };
+  "/volumes/{volume}/buckets/{bucket}/restores": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_restores"];
+    post: operations["start_restore"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/restores/dry-run": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["plan_restore"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/restores/{restore}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_restore"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/restores/{restore}/cancel": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["cancel_restore"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/restores/{restore}/skipped": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_skipped_changes"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/snapshot-schedule": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_bucket_schedule"];
+    put: operations["set_bucket_schedule"];
+    delete: operations["delete_bucket_schedule"];
+  };
   "/volumes/{volume}/buckets/{bucket}/snapshots": {
     parameters: {
       query?: never;
@@ -497,6 +542,15 @@ export interface paths {
       path?: never;
     };
     put: operations["upload_part"];
+  };
+  "/volumes/{volume}/snapshot-schedule": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_volume_schedule"];
+    put: operations["set_volume_schedule"];
+    delete: operations["delete_volume_schedule"];
   };
 }
 export type webhooks = Record<string, never>;
@@ -1009,6 +1063,9 @@ export interface components {
       document: string;
       name: string;
     };
+    NewSchedule: {
+      tiers: components["schemas"]["ScheduleTier"][];
+    };
     NewShareLink: {
       expiresInSeconds: number;
       key: string;
@@ -1200,10 +1257,42 @@ export interface components {
       }[];
       next: string | null;
     };
+    Page_Restore: {
+      items: {
+        done: components["schemas"]["RestoreCounts"];
+        ended?: components["schemas"]["Time"] | null;
+        error?: string | null;
+        expires?: components["schemas"]["Time"] | null;
+        id: string;
+        paths: components["schemas"]["RestorePath"][];
+        planned: components["schemas"]["RestoreCounts"];
+        skipped: number;
+        source: components["schemas"]["RestoreSource"];
+        started: components["schemas"]["Time"];
+        state: components["schemas"]["RestoreState"];
+        undoSnapshot?: string | null;
+        user: string;
+      }[];
+      next: string | null;
+    };
+    Page_RestoreChange: {
+      items: {
+        action: components["schemas"]["RestoreAction"];
+        cause?: string | null;
+        from?: string | null;
+        path: string;
+        size: number;
+      }[];
+      next: string | null;
+    };
     Page_Snapshot: {
       items: {
         created: components["schemas"]["Time"];
+        freedBytes?: number | null;
+        freesMore: boolean;
+        isProtected: boolean;
         name: string;
+        origin: components["schemas"]["SnapshotOrigin"];
       }[];
       next: string | null;
     };
@@ -1304,7 +1393,80 @@ export interface components {
       time: number[];
     };
     RequestedNodeState: "IN_SERVICE" | "DECOMMISSIONING" | "ENTERING_MAINTENANCE";
+    Restore: {
+      done: components["schemas"]["RestoreCounts"];
+      ended?: components["schemas"]["Time"] | null;
+      error?: string | null;
+      expires?: components["schemas"]["Time"] | null;
+      id: string;
+      paths: components["schemas"]["RestorePath"][];
+      planned: components["schemas"]["RestoreCounts"];
+      skipped: number;
+      source: components["schemas"]["RestoreSource"];
+      started: components["schemas"]["Time"];
+      state: components["schemas"]["RestoreState"];
+      undoSnapshot?: string | null;
+      user: string;
+    };
+    RestoreAction: "create" | "replace" | "update" | "rename" | "delete";
+    RestoreChange: {
+      action: components["schemas"]["RestoreAction"];
+      cause?: string | null;
+      from?: string | null;
+      path: string;
+      size: number;
+    };
+    RestoreCounts: {
+      bytes: number;
+      created: number;
+      deleted: number;
+      renamed: number;
+      replaced: number;
+      total: number;
+      updated: number;
+    };
+    RestorePath: {
+      isPrefix?: boolean;
+      keepNew?: boolean;
+      overwrite?: boolean;
+      path: string;
+      to?: string | null;
+    };
+    RestorePlan: {
+      counts: components["schemas"]["RestoreCounts"];
+      items: components["schemas"]["RestoreChange"][];
+      next: string | null;
+      refusal?: string | null;
+      source: components["schemas"]["RestoreSource"];
+    };
+    RestoreRequest: {
+      asOf?: components["schemas"]["Time"] | null;
+      paths?: components["schemas"]["RestorePath"][];
+      snapshot?: string | null;
+      undo?: string | null;
+    };
+    RestoreSource: {
+      snapshot?: string | null;
+      snapshotCreated?: components["schemas"]["Time"] | null;
+      versionsAsOf?: components["schemas"]["Time"] | null;
+    };
+    RestoreState: "checking" | "running" | "done" | "incomplete" | "failed" | "cancelled";
     RoleInTenant: "USER" | "ADMIN" | "DELEGATED_ADMIN";
+    Schedule: {
+      isProtected: boolean;
+      tiers: components["schemas"]["ScheduleTier"][];
+    };
+    ScheduleTier: {
+      intervalSeconds: number;
+      keep: number;
+    };
+    Schedules: {
+      effective?: components["schemas"]["Schedule"] | null;
+      missed?: string | null;
+      nextDue?: components["schemas"]["Time"] | null;
+      own?: components["schemas"]["Schedule"] | null;
+      volumeDefault?: components["schemas"]["Schedule"] | null;
+    };
     ServiceSeries: {
       bytesInPerSecond: (number | null)[];
       bytesOutPerSecond: (number | null)[];
@@ -1362,7 +1524,11 @@ export interface components {
     };
     Snapshot: {
       created: components["schemas"]["Time"];
+      freedBytes?: number | null;
+      freesMore: boolean;
+      isProtected: boolean;
       name: string;
+      origin: components["schemas"]["SnapshotOrigin"];
     };
     SnapshotChange: {
       kind: components["schemas"]["SnapshotChangeKind"];
@@ -1373,6 +1539,7 @@ export interface components {
     SnapshotName: {
       name: string;
     };
+    SnapshotOrigin: "manual" | "schedule" | "restore";
     SpaceStatus: {
       live: number;
       other: number;
@@ -3463,9 +3630,219 @@ export interface operations {
       };
     };
   };
+  list_restores: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Restore"];
+        };
+      };
+    };
+  };
+  start_restore: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["RestoreRequest"];
+      };
+    };
+    responses: {
+      202: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Restore"];
+        };
+      };
+    };
+  };
+  plan_restore: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["RestoreRequest"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["RestorePlan"];
+        };
+      };
+    };
+  };
+  get_restore: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+        restore: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Restore"];
+        };
+      };
+    };
+  };
+  cancel_restore: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+        restore: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Restore"];
+        };
+      };
+    };
+  };
+  list_skipped_changes: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+        restore: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_RestoreChange"];
+        };
+      };
+    };
+  };
+  get_bucket_schedule: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
+  set_bucket_schedule: {
+    parameters: {
+      query?: {
+        force?: boolean;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewSchedule"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
+  delete_bucket_schedule: {
+    parameters: {
+      query?: {
+        force?: boolean;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
   list_snapshots: {
     parameters: {
       query?: {
+        order?: "name" | "newest";
+        withFreedBytes?: boolean;
         limit?: number;
         after?: string;
       };
@@ -3651,6 +4028,71 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["UploadedPart"];
+        };
+      };
+    };
+  };
+  get_volume_schedule: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
+  set_volume_schedule: {
+    parameters: {
+      query?: {
+        force?: boolean;
+      };
+      path: {
+        volume: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewSchedule"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
+  delete_volume_schedule: {
+    parameters: {
+      query?: {
+        force?: boolean;
+      };
+      path: {
+        volume: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
         };
       };
     };

@@ -7,6 +7,10 @@ const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const compact = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
 const dateTime = new Intl.DateTimeFormat("en-US", { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
+const zone = new Intl.DateTimeFormat("en-US", { timeZoneName: "short" });
+
+/** The browser's time zone, such as "Europe/Berlin". */
+export const TIME_ZONE = dateTime.resolvedOptions().timeZone;
 
 function orDash<T>(format: (value: T) => string) {
   return (value: Maybe<T>) => (value === null || value === undefined ? UNKNOWN : format(value));
@@ -52,6 +56,12 @@ export const formatDuration = orDash((seconds: number) => {
 
 /** An RFC 3339 time in the browser's time zone: "Mar 5, 2026, 14:03:09" */
 export const formatTime = orDash((time: string) => dateTime.format(new Date(time)));
+
+/** Like `formatTime`, with the zone: "Mar 5, 2026, 14:03:09 GMT+1" */
+export const formatZonedTime = orDash((time: string) => {
+  const name = zone.formatToParts(new Date(time)).find(({ type }) => type === "timeZoneName")?.value;
+  return `${formatTime(time)} ${name ?? TIME_ZONE}`;
+});
 
 /** "5 min ago", "in 3 d" */
 export const formatAgo = orDash((time: string) => {

@@ -10,12 +10,19 @@ import { TextField, Time, toastError, usePaged, useQuery, visible, withQuery, ty
 import { addressOf, browserHref, BucketPage, type Address, type Bucket } from "./common";
 import { confirmDelete } from "./delete";
 import { contentUrl, ObjectDetails, openShare } from "./details";
+import { openRestore } from "./restore";
 import { filesOfDrop, filesOfInput, startUploads, UploadsCard, type Chosen } from "./upload";
 
 type Entry = Schema["ObjectEntry"];
 
-/** The part of a prefix that leads into a snapshot, and the snapshot's name. */
-const SNAPSHOT = /^(?:.*?\/)??\.snapshot\/([^/]+)\//s;
+/** A key or prefix in a snapshot: the snapshot's directory, its name, and the rest. */
+const SNAPSHOT = /^(.*?\/)??\.snapshot\/([^/]+)\/(.*)/s;
+
+/** If a key or prefix leads into a snapshot, returns the snapshot's full name, and the path that it shows. */
+function inSnapshot(key: string) {
+  const [, directory = "", name, rest = ""] = SNAPSHOT.exec(key) ?? [];
+  return name === undefined ? undefined : { snapshot: directory + name, path: directory + rest };
+}
 
 const idOf = ({ kind, key, versionId }: Entry) => JSON.stringify([kind, key, versionId]);
 const versionOf = ({ key, versionId }: Entry) => ({ key, versionId: versionId ?? undefined });
@@ -152,8 +159,10 @@ function EntryActions(props: { bucket: Bucket; entry: Entry; versions: boolean; 
   const { bucket, entry, versions, readOnly } = props;
   const { key, versionId, isLatest } = entry;
   const isObject = entry.kind === "object";
-  if (!entry.isAddressable || (readOnly && !isObject)) return null;
+  if (!entry.isAddressable) return null;
+  const source = inSnapshot(key);
   const items = [
+    source !== undefined && { label: "Restore", icon: History, onSelect: () => openRestore(addressOf(bucket), source) },
     isObject && { label: "Share", icon: Share2, onSelect: () => openShare(bucket, versionOf(entry)) },
     isObject &&
       !isLatest &&
@@ -180,13 +189,26 @@ function EntryActions(props: { bucket: Bucket; entry: Entry; versions: boolean; 
   );
 }
 
+/** Restores what the browser lists: the bucket, a folder, or in a flat bucket the names that match the search. */
+function RestoreButton({ bucket, prefix, search }: { bucket: Bucket; prefix: string; search: string }) {
+  const isPrefix = search !== "" && bucket.layout === "OBJECT_STORE";
+  const source = inSnapshot(isPrefix ? prefix + search : prefix);
+  const restore = () => openRestore(addressOf(bucket), source ? { ...source, isPrefix } : { path: prefix });
+  const folder = source?.path === "" ? "bucket" : "folder";
+  return (
+    <Button variant={source ? "primary" : "default"} icon={History} onClick={restore}>
+      {source ? `Restore this ${isPrefix ? "prefix" : folder}` : "Restore as of a time"}
+    </Button>
+  );
+}
+
 function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
   const path = addressOf(bucket);
   const [search, setSearch] = useQuery("search");
   const [wantsVersions, setVersions] = useQuery("versions");
   const [key] = useQuery("key");
   const [versionId] = useQuery("version");
-  const snapshot = SNAPSHOT.exec(prefix)?.[1];
+  const snapshot = inSnapshot(prefix)?.snapshot;
   const readOnly = snapshot !== undefined;
   const hasVersions = bucket.versioning !== "off" && !readOnly;
   const versions = hasVersions && wantsVersions === "true";
@@ -214,6 +236,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
   };
   const newFolder = () => openDialog((close) => <NewFolder path={path} prefix={prefix} onClose={close} />);
   const closeDetails = (changes = {}) => navigate(withQuery({ key: "", version: "", ...changes }), { replace: true });
+  const keySource = inSnapshot(key);
   const showVersions = () => {
     const folder = key.slice(0, key.lastIndexOf("/") + 1);
     closeDetails({ prefix: folder, search: key.slice(folder.length), versions: true });
@@ -231,6 +254,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
         <Card flush>
           <div class="list-toolbar folder-bar">
             <FolderPath path={path} prefix={prefix} />
+            {readOnly && <RestoreButton bucket={bucket} prefix={prefix} search={search} />}
             {!readOnly && (
               <div class="row">
                 <Button icon={FolderPlus} onClick={newFolder}>
@@ -248,6 +272,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
                   Delete {selected.length} selected
                 </Button>
               )}
+              {!readOnly && <RestoreButton bucket={bucket} prefix={prefix} search={search} />}
               {hasVersions && (
                 <Checkbox label="Show versions" value={versions} onChange={(on) => setVersions(on ? "true" : "")} />
               )}
@@ -291,6 +316,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
           bucket={bucket}
           version={{ key, versionId: versionId || undefined }}
           onVersions={hasVersions ? showVersions : undefined}
+          onRestore={keySource && (() => openRestore(path, keySource))}
           onClose={() => closeDetails()}
         />
       )}

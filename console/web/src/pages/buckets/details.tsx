@@ -124,10 +124,12 @@ interface DetailsProps {
   version: Version;
   /** Shows the object's versions. Undefined if it has none. */
   onVersions: (() => void) | undefined;
+  /** Restores the object. Undefined unless it is in a snapshot. */
+  onRestore: (() => void) | undefined;
   onClose: () => void;
 }
 
-export function ObjectDetails({ bucket, version, onVersions, onClose }: DetailsProps) {
+export function ObjectDetails({ bucket, version, onVersions, onRestore, onClose }: DetailsProps) {
   const details = useGet(OBJECT, { path: addressOf(bucket), query: version });
   return (
     <Modal wide title={version.key.split("/").at(-1) || version.key} onClose={onClose}>
@@ -149,6 +151,11 @@ export function ObjectDetails({ bucket, version, onVersions, onClose }: DetailsP
                     Share
                   </Button>
                 </>
+              )}
+              {onRestore && (
+                <Button icon={History} onClick={onRestore}>
+                  Restore
+                </Button>
               )}
               {onVersions && (
                 <Button icon={History} onClick={onVersions}>

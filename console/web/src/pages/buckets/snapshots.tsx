@@ -1,11 +1,17 @@
-import { Camera, Equal, GitCompareArrows, Plus, Trash2 } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { Camera, Equal, GitCompareArrows, History, Plus, Trash2 } from "lucide-preact";
+import { useEffect, useState } from "preact/hooks";
 import { api, Badge, Button, Card, confirm, Empty, formatEnum, FormDialog, Modal, Name, openDialog } from "../../kit";
-import { PagedTable, Select, TextField, Time, useGet, usePaged, visible, type Schema } from "../../kit";
+import { formatBytes, PagedTable, Select, TextField, Time, useGet, usePaged, useSession, visible } from "../../kit";
+import type { Paged, Schema } from "../../kit";
 import { addressOf, browserHref, BucketPage, type Address } from "./common";
+import { openRestore, RestoresCard } from "./restore";
+import { ScheduleCard } from "./schedule";
 
 const SNAPSHOTS = "/volumes/{volume}/buckets/{bucket}/snapshots";
 const TONES = { created: "good", deleted: "danger", modified: "warning", renamed: "info" } as const;
+const ORIGINS = { manual: "Manual", schedule: "Schedule", restore: "Before a restore" };
+const PAGE = { order: "newest", limit: 20 } as const;
+const FREED_REFRESH_MS = 60_000;
 
 type Snapshot = Schema["Snapshot"];
 
@@ -22,7 +28,7 @@ function CreateSnapshot({ path, onClose }: { path: Address; onClose: () => void 
 
 function Changes({ path, from, onClose }: { path: Address; from: Snapshot; onClose: () => void }) {
   const [to, setTo] = useState("");
-  const all = useGet(SNAPSHOTS, { path, query: { limit: 1000 } }, { every: 0 }).data?.items ?? [];
+  const all = useGet(SNAPSHOTS, { path, query: { order: "newest", limit: 1000 } }, { every: 0 }).data?.items ?? [];
   const later = all.filter(({ name, created }) => name !== from.name && created >= from.created);
   const options = later.map(({ name }) => [name, visible(name)] as const);
   // A diff costs the OM as much work as there are changes, so it is not refreshed.
@@ -65,7 +71,8 @@ function Changes({ path, from, onClose }: { path: Address; from: Snapshot; onClo
 }
 
 function SnapshotActions({ path, snapshot }: { path: Address; snapshot: Snapshot }) {
-  const { name } = snapshot;
+  const { name, isProtected } = snapshot;
+  const { isAdmin } = useSession();
   const compare = () => openDialog((close) => <Changes path={path} from={snapshot} onClose={close} />);
   const remove = () =>
     confirm({
@@ -75,17 +82,51 @@ function SnapshotActions({ path, snapshot }: { path: Address; snapshot: Snapshot
       onSubmit: () => api.delete(SNAPSHOTS, { path, query: { name } }),
     });
   return (
-    <div class="row">
+    <div class="row snapshot-actions">
+      <Button
+        small
+        icon={History}
+        label={`Restore ${visible(name)}`}
+        onClick={() => openRestore(path, { snapshot: name })}
+      >
+        Restore
+      </Button>
       <Button small icon={GitCompareArrows} label={`Changes since ${visible(name)}`} onClick={compare}>
         Changes
       </Button>
-      <Button small variant="ghost" icon={Trash2} label={`Delete ${visible(name)}`} onClick={remove} />
+      <Button
+        small
+        variant="ghost"
+        icon={Trash2}
+        label={`Delete ${visible(name)}`}
+        disabled={isProtected && !isAdmin}
+        onClick={remove}
+      />
     </div>
   );
 }
 
+/** Returns a function that shows the space that deleting a snapshot of `list` frees. */
+function useFreedSpace(path: Address, list: Paged<{ items: Snapshot[] }>) {
+  // The OM must scan for these figures, so they are loaded after the list, and less often.
+  const query = { ...PAGE, after: list.after, withFreedBytes: true };
+  const names = list.data?.items.map(({ name }) => name).join("/") ?? "";
+  const { data, error, reload } = useGet(
+    SNAPSHOTS,
+    { path, query },
+    { every: FREED_REFRESH_MS, enabled: names !== "" },
+  );
+  useEffect(reload, [names]);
+  return ({ name }: Snapshot) => {
+    const found = data?.items.find((snapshot) => snapshot.name === name);
+    if (!found && error) return <span title={error.message}>Unknown</span>;
+    return `${found?.freesMore ? "At least " : ""}${formatBytes(found?.freedBytes)}`;
+  };
+}
+
 function Snapshots({ path }: { path: Address }) {
-  const snapshots = usePaged(SNAPSHOTS, { path });
+  const snapshots = usePaged(SNAPSHOTS, { path, query: PAGE });
+  const freedSpace = useFreedSpace(path, snapshots);
   const create = (
     <Button
       variant="primary"
@@ -96,7 +137,12 @@ function Snapshots({ path }: { path: Address }) {
     </Button>
   );
   return (
-    <Card flush title="Snapshots" description="Read-only images of the whole bucket." actions={create}>
+    <Card
+      flush
+      title="Snapshots"
+      description="Read-only images of the whole bucket. Open one to browse it."
+      actions={create}
+    >
       <PagedTable
         label="Snapshots"
         list={snapshots}
@@ -118,6 +164,16 @@ function Snapshots({ path }: { path: Address }) {
           },
           { header: "Created", cell: ({ created }) => <Time value={created} exact /> },
           {
+            header: "Origin",
+            cell: ({ origin, isProtected }) => (
+              <div class="row">
+                {ORIGINS[origin]}
+                {isProtected && <Badge tone="good">Protected</Badge>}
+              </div>
+            ),
+          },
+          { header: "Deleting frees", kind: "number", cell: freedSpace },
+          {
             header: "Actions",
             kind: "actions",
             cell: (snapshot) => <SnapshotActions path={path} snapshot={snapshot} />,
@@ -129,5 +185,15 @@ function Snapshots({ path }: { path: Address }) {
 }
 
 export function SnapshotsPage() {
-  return <BucketPage tab="Snapshots">{(bucket) => <Snapshots path={addressOf(bucket)} />}</BucketPage>;
+  return (
+    <BucketPage tab="Snapshots">
+      {(bucket) => (
+        <>
+          <ScheduleCard path={addressOf(bucket)} />
+          <Snapshots path={addressOf(bucket)} />
+          <RestoresCard path={addressOf(bucket)} />
+        </>
+      )}
+    </BucketPage>
+  );
 }

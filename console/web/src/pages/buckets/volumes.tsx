@@ -1,9 +1,10 @@
-import { Layers, Pencil, Plus, Trash2 } from "lucide-preact";
+import { CalendarClock, Layers, Pencil, Plus, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api, Badge, Button, Card, confirm, Empty, formatCount, FormDialog, href, Menu, Name } from "../../kit";
 import { openDialog, Page, PagedTable, SearchBox, TextField, Time, usePaged, useQuery, type Schema } from "../../kit";
 import { Space } from "./common";
 import { changesOf, CountField, NameField, SizeField } from "./fields";
+import { VolumeSchedule } from "./schedule";
 
 type Details = Schema["VolumeDetails"];
 
@@ -45,6 +46,7 @@ function VolumeDialog({ existing, onClose }: { existing?: [string, Details]; onC
 
 function VolumeMenu({ volume, details }: { volume: string; details: Details }) {
   const edit = () => openDialog((close) => <VolumeDialog existing={[volume, details]} onClose={close} />);
+  const schedule = () => openDialog((close) => <VolumeSchedule volume={volume} onClose={close} />);
   const remove = () =>
     confirm({
       title: `Delete ${volume}?`,
@@ -54,6 +56,7 @@ function VolumeMenu({ volume, details }: { volume: string; details: Details }) {
     });
   const items = [
     { label: "Edit", icon: Pencil, onSelect: edit },
+    { label: "Snapshot schedule", icon: CalendarClock, onSelect: schedule },
     { label: "Delete", icon: Trash2, danger: true, onSelect: remove },
   ];
   return <Menu label={`Actions for ${volume}`} items={items} />;

@@ -1,0 +1,149 @@
+// The options of a restore, with the dry run that they lead to.
+
+import { useState } from "preact/hooks";
+import { api, Checkbox, ErrorNotice, Facts, Form, formatBytes, formatZonedTime, Loading } from "../../kit";
+import { Message, Notice, plural, Table, TextField, TIME_ZONE, useLoad, type Schema } from "../../kit";
+import type { Address } from "./common";
+import { CHANGE_COLUMNS, changeKey, formatCounts, Paths, RESTORES, Source } from "./restore-parts";
+import type { Change, Restore } from "./restore-parts";
+
+const CHANGES_SHOWN = 100;
+/** After counting this many changes, the user need not wait for the rest. The OM checks the quotas itself. */
+const CHANGES_AWAITED = 10_000;
+const TYPING_PAUSE_MS = 300;
+
+type Request = Schema["RestoreRequest"];
+type Plan = Schema["RestorePlan"];
+
+/** What a Restore button stands for. Without `snapshot` and `undo`, the user enters a time. */
+export interface Subject {
+  path?: string;
+  isPrefix?: boolean;
+  snapshot?: string;
+  undo?: Restore;
+}
+
+/** Reads all pages of a dry run. `plan` has the first changes, and the counts so far until its `next` is null. */
+function useDryRun(path: Address, body: Request | undefined) {
+  const key = JSON.stringify([path, body]);
+  const [partial, setPartial] = useState<{ key: string; plan: Plan }>();
+  const load = async (signal: AbortSignal) => {
+    await new Promise((resolve) => setTimeout(resolve, TYPING_PAUSE_MS));
+    let items: Change[] = [];
+    for (let after: string | undefined; ;) {
+      const query = { limit: 1000, after };
+      const page = await api.post(`${RESTORES}/dry-run`, { path, query, body: body ?? {}, signal });
+      items = [...items, ...page.items].slice(0, CHANGES_SHOWN);
+      if (page.next === null) return { ...page, items };
+      setPartial({ key, plan: { ...page, items } });
+      after = page.next;
+    }
+  };
+  const { data, error } = useLoad(key, load, { every: 0, enabled: body !== undefined });
+  return { plan: error ? undefined : (data ?? (partial?.key === key ? partial.plan : undefined)), error };
+}
+
+function DryRun({ plan: { source, items, next, counts, refusal } }: { plan: Plan }) {
+  const isCounting = next !== null;
+  return (
+    <>
+      <Facts
+        items={[
+          ["From", <Source source={source} />],
+          [isCounting ? "Changes counted so far" : "Changes", formatCounts(counts)],
+          counts.bytes > 0 && ["Data", `${formatBytes(counts.bytes)}, which is not copied`],
+        ]}
+      />
+      {refusal && (
+        <Notice tone="danger">
+          The restore is not possible: <Message text={refusal} />
+        </Notice>
+      )}
+      {!isCounting && counts.total === 0 && (
+        <Notice tone="good">There is nothing to restore, because nothing differs.</Notice>
+      )}
+      {items.length > 0 && (
+        <div class="card planned-changes" role="group" aria-label="First changes" tabIndex={0}>
+          <Table label="Planned changes" rows={items} rowKey={changeKey} empty={null} columns={CHANGE_COLUMNS} />
+        </div>
+      )}
+      {counts.total > items.length && <p class="muted">And {plural(counts.total - items.length, "more change")}.</p>}
+    </>
+  );
+}
+
+/** Converts the value of a `datetime-local` field, which is in the browser's time zone. */
+function parseLocalTime(text: string): string | undefined {
+  const time = new Date(text);
+  return Number.isNaN(time.getTime()) ? undefined : time.toISOString();
+}
+
+interface Props {
+  path: Address;
+  subject: Subject;
+  onStart: (restore: Restore) => void;
+  onClose: () => void;
+}
+
+export function RestoreForm({ path, subject, onStart, onClose }: Props) {
+  const { snapshot, undo, isPrefix } = subject;
+  const [form, setForm] = useState({ time: "", path: subject.path ?? "", to: "", keepNew: false, overwrite: false });
+  const field = <K extends keyof typeof form>(name: K) => ({
+    value: form[name],
+    onChange: (value: (typeof form)[K]) => setForm({ ...form, [name]: value }),
+  });
+  const isByTime = snapshot === undefined && undo === undefined;
+  const asOf = parseLocalTime(form.time);
+  const { keepNew, to } = form;
+  const paths = [{ path: form.path, isPrefix, keepNew, to, overwrite: to !== "" && form.overwrite }];
+  // Without a slash, a directory's snapshot of the same name would take precedence over the bucket's.
+  const fullName = snapshot?.includes("/") === false ? `/${snapshot}` : snapshot;
+  const body: Request = undo ? { undo: undo.id } : { snapshot: fullName, asOf, paths };
+  const needsTime = isByTime && asOf === undefined;
+
+  const { plan, error } = useDryRun(path, needsTime ? undefined : body);
+  const changesNeeded = plan?.next === null ? 1 : CHANGES_AWAITED;
+  const isReady = plan !== undefined && !plan.refusal && plan.counts.total >= changesNeeded;
+  const start = async () => onStart(await api.post(RESTORES, { path, body }));
+  const targets = undo?.paths.map(({ path, to, isPrefix }) => ({ path: to ?? path, isPrefix }));
+
+  return (
+    <Form submit={undo ? "Undo restore" : "Restore"} disabled={!isReady} onSubmit={start} onCancel={onClose}>
+      {isByTime ? (
+        <div class="fields">
+          <TextField
+            label="Time"
+            type="datetime-local"
+            step={1}
+            required
+            hint={asOf ? `${formatZonedTime(asOf)} (${TIME_ZONE})` : `In your time zone, ${TIME_ZONE}.`}
+            {...field("time")}
+          />
+          <TextField label="Key or folder" placeholder="The whole bucket" {...field("path")} />
+        </div>
+      ) : (
+        <Facts items={[["Restore", <Paths paths={targets ?? [{ path: form.path, isPrefix }]} />]]} />
+      )}
+      {undo ? (
+        <Notice tone="warning">This also reverts what clients have changed in these paths since the restore.</Notice>
+      ) : (
+        <>
+          <TextField label="Restore to another path" placeholder="Its own place" {...field("to")} />
+          {to !== "" && <Checkbox label="Replace what that path contains" {...field("overwrite")} />}
+          <Checkbox
+            label="Keep new objects"
+            hint="Otherwise, objects created since are deleted."
+            {...field("keepNew")}
+          />
+        </>
+      )}
+      <section class="stack dry-run" aria-label="Dry run">
+        {needsTime && <p class="muted">Enter a time to see what would change.</p>}
+        {!needsTime && !plan && !error && <Loading />}
+        <ErrorNotice error={error} />
+        {plan && <DryRun plan={plan} />}
+      </section>
+      <small class="muted">O3 first takes a snapshot, so that you can undo this for 7 days.</small>
+    </Form>
+  );
+}
