@@ -145,15 +145,12 @@ def test_data_survives_a_second_gateway_that_dies_right_after_it_has_resumed_the
 @pytest.mark.soak
 def test_pipeline_recovery_reads_unsynced_stripes_from_the_datanodes(gateways):
     first, second = gateways.addresses
-    writing, standby = gateways.start(0), gateways.start(1)
+    # The gateway would sync the stripes if it gave up on a slow datanode.
+    timeouts = [f"fs.client.{name}_timeout=2min" for name in ("slow_replica", "slow_finish")]
+    writing, standby = gateways.start(0, *timeouts), gateways.start(1)
     gateways.cluster.ozone("sh", "bucket", "create", "/s3v/coded", "--layout=fso", "--type=EC", "-rxor-2-1-512k")
-
-    def unsynced():
-        # The gateway syncs the stripes of a client that it finds slow.
-        stream = Stream(first, f"/.reserved/volumes/s3v/coded/{os.urandom(8).hex()}")
-        return stream.namenode.length(stream.path) == 0 and stream
-
-    stream = wait_for("a stream has only unsynced stripes", unsynced)
+    stream = Stream(first, "/.reserved/volumes/s3v/coded/file")
+    assert stream.namenode.length(stream.path) == 0
     for gateway in writing, standby:
         gateway.kill()
         gateway.wait()
