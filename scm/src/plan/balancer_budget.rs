@@ -46,10 +46,8 @@ impl Phase {
 #[derive(Default)]
 pub struct Budget {
     current: Option<(BalancerLimits, Phase)>,
-    bytes: u64,
     leaving_bytes: BTreeMap<DatanodeId, u64>,
     entering_bytes: BTreeMap<DatanodeId, u64>,
-    involved: BTreeSet<DatanodeId>,
 }
 
 impl Budget {
@@ -66,21 +64,21 @@ impl Budget {
     pub fn allows(&self, from: DatanodeId, to: DatanodeId, datanode_count: usize) -> bool {
         let Some((limits, phase)) = &self.current else { return true };
         let is_below = |spent: Option<&u64>, max: Option<u64>| max.is_none_or(|max| *spent.unwrap_or(&0) < max);
-        let involved = self.involved.len() + [from, to].iter().filter(|node| !self.involved.contains(node)).count();
+        let involved = self.leaving_bytes.keys().chain(self.entering_bytes.keys()).chain([&from, &to]);
         let involved_max = |percent: u32| (datanode_count * percent as usize / 100).max(2);
         matches!(phase, Phase::Moving(_))
-            && is_below(Some(&self.bytes), limits.bytes)
+            && is_below(Some(&self.leaving_bytes.values().sum()), limits.bytes)
             && is_below(self.leaving_bytes.get(&from), limits.leaving_bytes)
             && is_below(self.entering_bytes.get(&to), limits.entering_bytes)
-            && limits.datanodes_percent.is_none_or(|percent| involved <= involved_max(percent))
+            && limits
+                .datanodes_percent
+                .is_none_or(|percent| BTreeSet::from_iter(involved).len() <= involved_max(percent))
     }
 
     /// Counts a move that has started.
     pub fn spend(&mut self, from: DatanodeId, to: DatanodeId, bytes: u64) {
-        self.bytes += bytes;
         *self.leaving_bytes.entry(from).or_default() += bytes;
         *self.entering_bytes.entry(to).or_default() += bytes;
-        self.involved.extend([from, to]);
     }
 }
 

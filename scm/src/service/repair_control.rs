@@ -25,9 +25,7 @@ pub(super) async fn set_replication_manager(scm: &Scm, request: &wire::SetReplic
 }
 
 pub(super) async fn set_container_balancer(scm: &Scm, request: &wire::SetContainerBalancer) -> Result<()> {
-    // Release 0.2 ignores the limits, so they are no reason to refuse the request. The status shows whether they apply.
-    let can_store_limits = scm.log.layout().map_err(storage_error)? >= BALANCER_LIMITS_LAYOUT;
-    let limits = starting_now(scm, request.limits).filter(|_| can_store_limits);
+    let limits = starting_now(scm, request.limits)?;
     let switch = Switch { enabled: request.running, threshold: validate_threshold(request.threshold)?, limits };
     scm.log
         .propose(None, Command::SetSwitch { service: BackgroundService::ContainerBalancer, switch })
@@ -35,8 +33,11 @@ pub(super) async fn set_container_balancer(scm: &Scm, request: &wire::SetContain
         .map(|_| ())
 }
 
-fn starting_now(scm: &Scm, limits: Option<wire::BalancerLimits>) -> Option<wire::BalancerLimits> {
-    limits.map(|limits| wire::BalancerLimits { started_ms: scm.now_ms(), ..limits })
+/// Returns the limits that a start would obey now.
+fn starting_now(scm: &Scm, limits: Option<wire::BalancerLimits>) -> Result<Option<wire::BalancerLimits>> {
+    // Release 0.2 ignores the limits, so they are no reason to refuse the request. The status shows whether they apply.
+    let can_store = scm.log.layout().map_err(storage_error)? >= BALANCER_LIMITS_LAYOUT;
+    Ok(limits.filter(|_| can_store).map(|limits| wire::BalancerLimits { started_ms: scm.now_ms(), ..limits }))
 }
 
 /// Validates a balancer threshold that an admin requested.
@@ -57,7 +58,7 @@ pub(super) async fn balancer_status(
     let requested = validate_threshold(request.threshold)?;
     let settings = scm.repair_settings().await?;
     let threshold = requested.unwrap_or(settings.threshold);
-    let limits = if request.plan { starting_now(scm, request.limits) } else { settings.limits };
+    let limits = if request.plan { starting_now(scm, request.limits)? } else { settings.limits };
     let planned = if request.plan { balancer_dry_run(scm, threshold, limits).await? } else { Moves::new() };
     let (mut moving, (moved, moved_bytes)) = {
         let report = scm.replication_report.lock();
