@@ -14,7 +14,7 @@ use crate::warehouse::{ATTEMPTS_MAX, Object, Warehouse, has_won, too_contended};
 /// LIMIT: the locations that a table has had, all of which its credentials must cover.
 pub(crate) const LOCATIONS_MAX: usize = 8;
 /// LIMIT: bytes in a pointer.
-const POINTER_MAX: usize = 16 << 10;
+pub(crate) const POINTER_MAX: usize = 16 << 10;
 
 /// The stored entry. Users can write it over S3, so its locations are checked at each use.
 #[derive(Clone, Serialize, Deserialize)]

@@ -13,6 +13,7 @@ mod error;
 mod metadata;
 mod names;
 mod namespaces;
+mod restore;
 mod route;
 mod schema;
 mod table;
@@ -20,5 +21,6 @@ mod view;
 mod warehouse;
 
 pub use error::{Error, ErrorKind, Result};
+pub use restore::{StoredTable, TableName};
 pub use route::{Call, Route, config};
 pub use warehouse::{Condition, DOCUMENT_MAX, Object, Page, Properties, Warehouse};

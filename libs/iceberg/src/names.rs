@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, ensure, invalid};
 
-const ROOT: &str = ".ozone-catalog/";
+pub(crate) const ROOT: &str = ".ozone-catalog/";
 pub(crate) const POINTER_SUFFIX: &str = ".json";
 pub(crate) const SEPARATOR: &str = "\u{1f}";
 /// LIMIT: bytes in an escaped name, and in all levels of an escaped namespace.

@@ -14,7 +14,7 @@ use crate::names::{Identifier, Namespace, POINTER_SUFFIX, unescape};
 use crate::route::Call;
 use crate::warehouse::{ATTEMPTS_MAX, Condition, Page, Properties, Warehouse, has_won, new_uuid, too_contended};
 
-const PROPERTIES: &str = ".properties";
+pub(crate) const PROPERTIES: &str = ".properties";
 /// LIMIT: bytes in the properties of a namespace, as JSON.
 const PROPERTIES_MAX: usize = 64 << 10;
 /// LIMIT: names in a page, and in a listing for a client that does not ask for pages.
