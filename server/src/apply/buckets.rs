@@ -51,6 +51,7 @@ impl Planner<'_> {
             }
             // ORDER: the ACL follows the public access block, which may have forbidden its entries until now.
             self.bucket_acl(subject, bucket, current, declarations).await?;
+            self.schedule(subject, bucket.address.clone(), bucket.snapshots.as_ref(), current.is_some()).await?;
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ use super::acls::Acl;
 use super::documents::{Declared, Documents};
 use super::keys::KeyEntry;
 use super::s3_access::{BlockEntry, parse_ownership, parse_s3_acl};
+use super::schedules::Schedule;
 use super::sites::{RemoteEntry, Rules};
 use super::tenants::Tenant;
 
@@ -55,6 +56,7 @@ pub(super) struct Volume {
     pub space_quota: Option<ByteSize>,
     pub namespace_quota: Option<u64>,
     pub acl: Option<Acl>,
+    pub snapshots: Option<Schedule>,
 }
 
 pub(super) struct Bucket {
@@ -76,6 +78,7 @@ pub(super) struct Bucket {
     pub is_policy_public: bool,
     pub documents: Documents,
     pub site_rules: Declared<Rules>,
+    pub snapshots: Option<Schedule>,
 }
 
 impl Bucket {
@@ -158,6 +161,7 @@ struct BucketEntry {
     mirror_every: Option<TimeSpan>,
     site_rules: Option<String>,
     site_rules_file: Option<PathBuf>,
+    snapshots: Option<Schedule>,
 }
 
 /// An access key's entry, whose parse errors do not quote a value that may be the secret.
@@ -401,6 +405,7 @@ impl BucketEntry {
             link,
             acl: self.acl,
             tags: self.tags,
+            snapshots: self.snapshots,
             posix_permissions: self.posix_permissions,
             block_public_access: self.block_public_access.map(BlockEntry::resolve).transpose()?,
             is_policy_public: parsed.transpose()?.is_some_and(|policy| policy.is_public()),
@@ -463,6 +468,9 @@ mod tests {
             ("buckets.logs.block_public_access = ['Acls']", "block_public_access: unknown"),
             ("buckets.logs.tags = { 'a,b' = 'c' }", "invalid tag"),
             ("buckets.logs.replicate_deletes = true", "set either `replicate_to`"),
+            ("buckets.logs.snapshots = { monthly = 3 }", "invalid interval `monthly`"),
+            ("volumes.lake.snapshots = { hourly = 1001 }", "the maximum is 1000"),
+            ("buckets.logs = { link = 'raw', snapshots = {} }", "a link has only `owner` and `acl`"),
             ("[tenants.s3v]", "cannot be a tenant"),
             ("tenants.acme.users = {}\naccess_keys.'acme$bob'.secret = '12345678'", "`bob` has an access key"),
             ("access_keys.app = { secret = '12345678', expires = 'soon' }", "expires: expected a time"),

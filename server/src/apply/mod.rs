@@ -13,6 +13,7 @@ mod identities;
 mod keys;
 mod plan;
 mod s3_access;
+mod schedules;
 mod sites;
 mod startup;
 mod tenants;
@@ -27,6 +28,7 @@ pub use self::export::Export;
 pub use self::file::Declarations;
 pub use self::plan::Change;
 use self::plan::{Planner, Request};
+pub use self::schedules::describe_schedule;
 pub use self::startup::{ROOT_VARIABLES, Startup};
 use self::volumes::Stage;
 
@@ -120,6 +122,7 @@ async fn send(target: Target<'_>, request: Request) -> Result<()> {
         Request::CreateBucket(request) => client.create_bucket(ctx, request).await.map(drop),
         Request::UpdateBucket(request) => client.update_bucket(ctx, request).await.map(drop),
         Request::SetReplication(request) => client.set_bucket_replication(ctx, request).await.map(drop),
+        Request::SetSchedule(request) => client.set_snapshot_schedule(ctx, request).await.map(drop),
         Request::PutRemote(request) => client.put_remote(ctx, request).await.map(drop),
         Request::PutSetting(request) => client.put_setting(ctx, request).await.map(drop),
     }

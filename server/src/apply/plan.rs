@@ -25,6 +25,7 @@ pub(super) enum Request {
     CreateBucket(om::CreateBucket),
     UpdateBucket(om::UpdateBucket),
     SetReplication(om::SetBucketReplication),
+    SetSchedule(om::SetSnapshotSchedule),
     PutRemote(om::PutRemote),
     PutSetting(om::PutSetting),
 }

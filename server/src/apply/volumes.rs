@@ -56,7 +56,7 @@ impl Planner<'_> {
         let tenant = stage == Stage::Tenants;
         let request = om::InfoVolume { volume: volume.clone() };
         let current = existing(self.target.client.info_volume(&self.context(), request).await)?;
-        let Volume { owner, space_quota, namespace_quota, acl } = declared.cloned().unwrap_or_default();
+        let Volume { owner, space_quota, namespace_quota, acl, snapshots } = declared.cloned().unwrap_or_default();
         let info = current.clone().unwrap_or_default();
         let needed = info.bucket_count + new_buckets;
         self.check_quota(subject, "namespace_quota", namespace_quota.unwrap_or(info.quota_buckets), needed);
@@ -92,6 +92,7 @@ impl Planner<'_> {
             let owners = (current.is_some().then_some(info.owner.as_str()), owner.as_deref());
             self.acl(subject, (name, ""), acl, owners).await?;
         }
-        Ok(())
+        let address = om::BucketAddress { volume: name.to_owned(), bucket: String::new() };
+        self.schedule(subject, address, snapshots.as_ref(), current.is_some()).await
     }
 }

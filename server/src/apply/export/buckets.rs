@@ -18,6 +18,7 @@ use crate::apply::buckets::versioning_name;
 use crate::apply::documents::decode;
 use crate::apply::file::{FILE_SYSTEM_OPTIMIZED, normalize, parse_bucket_policy};
 use crate::apply::s3_access::{BlockEntry, format_grant, ownership_name};
+use crate::apply::schedules;
 use crate::apply::sites::Rules;
 use crate::apply::tenants::Role;
 
@@ -61,7 +62,10 @@ impl Exporter<'_> {
         let acl = Acl::read(self.target, name, "", &volume.owner).await?.without_user(&volume.owner);
         let acl = if self.pair.is_some() { acl.without_user(PAIR_USER) } else { acl };
         let has_new_acl = acl == if name == S3_VOLUME { Acl::of_new_s3_volume() } else { Acl::default() };
+        let address = om::BucketAddress { volume: name.to_owned(), bucket: String::new() };
+        let snapshots = self.schedule(address, &format!("volume /{name}")).await?;
         let properties = json!({
+            "snapshots": snapshots,
             "owner": volume.owner,
             "space_quota": if_set(volume.quota_bytes).map(ByteSize),
             "namespace_quota": if_set(volume.quota_buckets),
@@ -69,7 +73,7 @@ impl Exporter<'_> {
         });
         if !volume.owner.is_empty() || volume.bucket_count != 0 {
             self.declare("volumes", name, properties);
-        } else if !has_new_acl || volume.quota_bytes != 0 || volume.quota_buckets != 0 {
+        } else if !has_new_acl || volume.quota_bytes != 0 || volume.quota_buckets != 0 || snapshots.is_some() {
             self.omit(format_args!("volume /{name}"), "without an owner, it is created only with its first bucket");
         }
         if volume.tenant {
@@ -112,6 +116,7 @@ impl Exporter<'_> {
             "tags": if_set(info.tags.clone()),
             "posix_permissions": (info.layout == FILE_SYSTEM_OPTIMIZED).then_some(info.posix_permissions),
             "block_public_access": block.map(BlockEntry::of),
+            "snapshots": self.schedule(address.clone(), &format!("bucket {path}")).await?,
         });
         if acl.is_public() && blocks_public_acls(block, is_s3_volume) {
             self.omit(format_args!("`acl` of bucket {path}"), BLOCKED);
@@ -134,6 +139,21 @@ impl Exporter<'_> {
         self.omit_undeclarable(&path, info, &properties).await?;
         self.declare("buckets", &path, properties);
         Ok(())
+    }
+
+    /// Returns the value of `snapshots`, if the bucket or volume has its own schedule.
+    async fn schedule(&mut self, address: om::BucketAddress, item: &str) -> Result<Option<BTreeMap<String, u32>>> {
+        let request = om::GetSnapshotSchedule { bucket: Some(address) };
+        let own = match self.target.client.get_snapshot_schedule(&self.context(), request).await {
+            // A cluster whose upgrade is not finalized has no schedules.
+            Err(error) if error.code == ErrorCode::NotSupported => None,
+            info => info?.own,
+        };
+        if own.as_ref().is_some_and(|own| !own.is_protected) {
+            let reason = "the schedule is exported, but applying it makes it an admin's";
+            self.omit(format_args!("the owner's control of `snapshots` of {item}"), reason);
+        }
+        Ok(own.as_ref().map(schedules::to_table))
     }
 
     async fn setting(&self, info: &om::BucketInfo, kind: SettingKind) -> Result<Option<Bytes>> {
