@@ -34,3 +34,11 @@ pub fn confirm(effect: &str) -> Result<()> {
         None => Err(Usage(format!("{effect}. Pass --yes to confirm")).into()),
     }
 }
+
+/// Like [`confirm`], for a command that is connected. It waits on another thread, so that Ctrl-C ends the command.
+///
+/// # Errors
+/// See [`confirm`].
+pub async fn confirm_async(effect: String) -> Result<()> {
+    tokio::task::spawn_blocking(move || confirm(&effect)).await?
+}

@@ -31,6 +31,7 @@ mod iceberg;
 mod init;
 mod login;
 mod man_pages;
+mod past_time;
 mod progress;
 mod properties;
 mod recover;
@@ -163,7 +164,7 @@ enum Command {
     Tenant(tenant::Tenant),
     /// Replicate buckets to a second site, and fail over and back
     Site(site::Site),
-    /// Set up warehouses for Iceberg tables
+    /// Set up warehouses for Iceberg tables, and restore tables
     Iceberg(iceberg::Iceberg),
     /// Create and update the tenants, volumes, buckets, users, keys, policies and remotes that a file declares
     ///

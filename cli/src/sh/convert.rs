@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use ozone_client::proto::om::v1::{self as om, ConversionState};
+use ozone_client::proto::om::v1::{self as om, ConversionState, SnapshotOrigin};
 use ozone_common::replication::Replication;
 use ozone_common::telemetry::print_stderr;
 use ozone_common::{ErrorCode, RetryClass};
 
 use super::bucket_output::path;
 use super::replication::ReplicationArgs;
-use super::with_om;
 use super::work_output::{WorkJson, amount, describe, obstacles};
+use super::{schedule, snapshot, with_om};
 use crate::address::{self, Address};
 use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Connection};
@@ -30,7 +30,7 @@ pub struct ConvertArgs {
     bucket: Address,
     #[command(flatten)]
     replication: ReplicationArgs,
-    /// Also convert current keys that a snapshot contains, whose data is then stored twice until the snapshot is deleted
+    /// Also convert current keys that a manual snapshot contains, whose data is then stored twice until it is deleted
     #[arg(long)]
     copy_retained: bool,
     /// Wait until all objects are converted; the conversion continues if the command is interrupted
@@ -138,10 +138,17 @@ impl ConvertArgs {
             let quota = render::bytes(info.quota_bytes);
             risks.push(format!("the objects would take {needed}, but the bucket's space quota is {quota}"));
         }
-        let has_snapshot = super::bucket::has_snapshot(connection, info).await?;
+        let address = info.address.clone().unwrap_or_default();
+        let snapshots = snapshot::fetch_all(connection, &address).await?;
+        // A conversion waits only for manual snapshots. The others keep the old data until they expire.
+        let is_manual = |snapshot: &om::SnapshotInfo| snapshot.origin() == SnapshotOrigin::Manual;
+        let has_snapshot = snapshots.iter().any(is_manual);
+        let has_expiring = !snapshots.iter().all(is_manual)
+            || schedule::fetch_if_supported(connection, &address).await?.effective.is_some();
         let kept = match () {
             () if work.is_pinned => Some("a backup or a restore keeps the old data"),
             () if has_snapshot && self.copy_retained => Some("snapshots keep the old data"),
+            () if has_expiring => Some("snapshots keep the old data until they expire"),
             () if is_moving => Some("the old data is on other disks"),
             () => None,
         };

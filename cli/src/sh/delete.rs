@@ -6,8 +6,8 @@ use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::{Error, ErrorCode};
 
-use super::bucket;
 use super::list::Page;
+use super::{bucket, schedule};
 use crate::confirm;
 use crate::connect::Connection;
 use crate::exit::Usage;
@@ -46,8 +46,8 @@ impl RecursiveArgs {
     }
 }
 
-/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots, or the volume is a
-/// tenant's.
+/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots or would get one, or
+/// the volume is a tenant's.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
@@ -60,8 +60,9 @@ pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
     let mut start = Vec::new();
     loop {
         let Page { entries, next } = bucket::fetch_page(connection, &request, start, LIST_LIMIT_MAX).await?;
-        for bucket in entries.iter().filter(|bucket| bucket.source.is_none()) {
-            ensure_no_snapshots(connection, bucket.address.as_ref()).await?;
+        for address in entries.iter().filter(|it| it.source.is_none()).filter_map(|it| it.address.as_ref()) {
+            ensure_no_schedule(connection, address).await?;
+            ensure_no_snapshots(connection, Some(address)).await?;
         }
         match next {
             Some(next) => start = next,
@@ -81,6 +82,35 @@ pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
     }
 }
 
+/// Fails if a schedule forbids the caller to delete a bucket, or could take a snapshot while it is being emptied.
+async fn ensure_no_schedule(connection: &Connection, address: &BucketAddress) -> Result<()> {
+    let info = schedule::fetch_if_supported(connection, address).await?;
+    if info.effective.is_none() {
+        return Ok(());
+    }
+    let path = address.path();
+    let is_protected = info.own.is_some_and(|own| own.is_protected);
+    if is_protected && !connection.client.get_caller(&connection.context(), om::GetCaller {}).await?.admin {
+        let text = format!("bucket `{path}` has an admin's snapshot schedule, so only an admin can delete it");
+        return Err(Error::new(ErrorCode::PermissionDenied, text).context("nothing was deleted").into());
+    }
+    let request = om::ListVersions { bucket: Some(address.clone()), limit: 1, ..Default::default() };
+    let page = connection.client.list_versions(&connection.context(), request).await?;
+    if page.versions.is_empty() && !page.truncated {
+        // An empty bucket gets no snapshot.
+        return Ok(());
+    }
+    let remedy = match info.volume_default {
+        None => format!("run `ozone sh snapshot schedule remove {path}` and delete its snapshots first"),
+        Some(_) => format!(
+            "delete its keys and then its snapshots first, or remove the default of volume `{}` too",
+            address.volume
+        ),
+    };
+    let text = format!("bucket `{path}` has a snapshot schedule: {remedy}");
+    Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
+}
+
 /// Fails if a bucket has snapshots. Such a bucket cannot be deleted, so emptying it would be pointless.
 async fn ensure_no_snapshots(connection: &Connection, address: Option<&BucketAddress>) -> Result<()> {
     let request = om::ListSnapshots { bucket: address.cloned(), limit: 1, ..Default::default() };
@@ -98,7 +128,7 @@ async fn ensure_no_snapshots(connection: &Connection, address: Option<&BucketAdd
 }
 
 /// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. Fails before deleting
-/// anything if the bucket has snapshots.
+/// anything if the bucket has snapshots or would get one.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
@@ -109,6 +139,7 @@ pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> R
         // Deleting a link must not empty its target.
         return Ok(());
     }
+    ensure_no_schedule(connection, address).await?;
     ensure_no_snapshots(connection, Some(address)).await?;
     let mut request = om::ListVersions { bucket: Some(address.clone()), limit: LIST_LIMIT_MAX, ..Default::default() };
     loop {

@@ -10,7 +10,7 @@ mod delete;
 mod diff_list;
 mod encryption;
 pub mod file;
-mod get;
+pub mod get;
 mod key;
 mod key_list;
 pub mod list;
@@ -18,6 +18,8 @@ mod prefix;
 mod put;
 pub mod quota;
 pub mod replication;
+pub mod restore;
+mod schedule;
 pub mod snapshot;
 mod token;
 pub mod volume;
@@ -61,7 +63,7 @@ enum Command {
     /// Manage the ACLs of key prefixes
     #[command(subcommand)]
     Prefix(prefix::Command),
-    /// Manage bucket snapshots
+    /// Manage bucket snapshots and their schedules, and restore keys
     ///
     /// To read a key in a snapshot, use the address /VOLUME/BUCKET/.snapshot/NAME/KEY.
     #[command(subcommand)]

@@ -1,8 +1,9 @@
-//! `ozone sh snapshot`: creates, lists, compares and deletes bucket snapshots.
+//! `ozone sh snapshot`: creates, lists, compares and deletes bucket snapshots, and has the commands for schedules and
+//! restores.
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
-use ozone_client::proto::om::v1::{self as om, DiffKind};
+use ozone_client::proto::om::v1::{self as om, DiffKind, SnapshotOrigin};
 use ozone_client::snapshot_diff;
 use ozone_common::env::Env;
 use ozone_common::limits::LIST_LIMIT_MAX;
@@ -11,7 +12,8 @@ use serde::Serialize;
 
 use super::diff_list::ListDiffArgs;
 use super::list::{Page, Pagination, print_truncation_notice};
-use super::with_om;
+use super::restore::{RestoreArgs, Restores};
+use super::{schedule, with_om};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
@@ -39,6 +41,9 @@ pub enum Command {
         name: String,
     },
     /// List the snapshots of a bucket
+    ///
+    /// ORIGIN is `manual`, `schedule`, or `restore` for a snapshot that undoes a restore. Only admins can delete or
+    /// rename a PROTECTED snapshot. FREES is the space on disk that deleting only this snapshot would free.
     #[command(visible_alias = "ls")]
     List {
         /// Address of the bucket, as /VOLUME/BUCKET
@@ -54,6 +59,8 @@ pub enum Command {
         pages: Pagination,
     },
     /// Rename a snapshot
+    ///
+    /// A renamed snapshot of a schedule or a restore no longer expires.
     Rename {
         /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
@@ -65,7 +72,8 @@ pub enum Command {
     },
     /// Delete a snapshot
     ///
-    /// Data that only this snapshot references is freed in the background.
+    /// Data that only this snapshot references is freed in the background. Only admins can delete the snapshots of an
+    /// admin's schedule. A restore cannot be undone without its snapshot `before-restore-TIME`.
     Delete {
         /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
@@ -108,6 +116,18 @@ pub enum Command {
     /// A diff needs no background job, so every pair of snapshots is `done`, and the other states list nothing.
     #[command(name = "listDiff", visible_alias = "lsDiff", aliases = ["listDiffJob", "lsDiffJob"])]
     ListDiff(ListDiffArgs),
+    /// Take and expire snapshots automatically
+    #[command(subcommand)]
+    Schedule(schedule::Command),
+    /// Restore a bucket, directories, prefixes or keys from a snapshot, or as of a time
+    ///
+    /// The paths become as they were, so newer keys in them are deleted unless you pass --keep-new. The restore copies
+    /// no data, and first takes a snapshot from which it can be undone for 7 days. It skips and reports the keys that
+    /// change while it runs, and the command then fails. If the command is interrupted, the restore continues.
+    Restore(RestoreArgs),
+    /// List, follow and cancel the restores of a bucket
+    #[command(subcommand)]
+    Restores(Restores),
 }
 
 impl Command {
@@ -122,7 +142,7 @@ impl Command {
                         .client
                         .create_snapshot(&connection.context(), om::CreateSnapshot { bucket: address, name })
                         .await?;
-                    Ok(output.show(&SnapshotJson::from(&info), || format!("snapshot {} created", info.name))?)
+                    Ok(output.show(&SnapshotJson::new(&info, output), || format!("snapshot {} created", info.name))?)
                 })
             }
             Self::Info { bucket, name } => {
@@ -132,12 +152,13 @@ impl Command {
                         .client
                         .info_snapshot(&connection.context(), om::InfoSnapshot { bucket: address, name })
                         .await?;
-                    Ok(output.show(&SnapshotJson::from(&info), || describe(&info))?)
+                    Ok(output.show(&SnapshotJson::new(&info, output), || describe(&info))?)
                 })
             }
             Self::List { bucket, prefix, start, pages } => {
-                let request =
-                    om::ListSnapshots { bucket: Some(bucket.require_bucket()?), prefix, ..Default::default() };
+                let address = Some(bucket.require_bucket()?);
+                let with_freed_bytes = !output.is_apache;
+                let request = om::ListSnapshots { bucket: address, prefix, with_freed_bytes, ..Default::default() };
                 with_om(cluster, &bucket, async |connection| list(&connection, output, &request, start, pages).await)
             }
             Self::Rename { bucket, name, to } => {
@@ -145,8 +166,9 @@ impl Command {
                 with_om(cluster, &bucket, async |connection| {
                     let request = om::RenameSnapshot { bucket: address, name: name.clone(), to };
                     let info = connection.client.rename_snapshot(&connection.context(), request).await?;
-                    Ok(output
-                        .show(&SnapshotJson::from(&info), || format!("snapshot {name} renamed to {}", info.name))?)
+                    Ok(output.show(&SnapshotJson::new(&info, output), || {
+                        format!("snapshot {name} renamed to {}", info.name)
+                    })?)
                 })
             }
             Self::Delete { bucket, name } => {
@@ -158,6 +180,9 @@ impl Command {
                 })
             }
             Self::ListDiff(list) => list.run(cluster, output),
+            Self::Schedule(command) => command.run(cluster, output),
+            Self::Restore(restore) => restore.run(cluster, output),
+            Self::Restores(command) => command.run(cluster, output),
             Self::Diff { bucket, from, to, page_size, token: cursor, cancel, .. } => {
                 ensure!(!cancel, Usage("--cancel is not supported, because a diff has no background job".into()));
                 let request = om::DiffSnapshots {
@@ -194,6 +219,13 @@ pub async fn fetch_page(
     Ok(Page { entries: page.snapshots, next })
 }
 
+/// Returns all snapshots of a bucket.
+pub async fn fetch_all(connection: &Connection, bucket: &om::BucketAddress) -> Result<Vec<om::SnapshotInfo>> {
+    let request = om::ListSnapshots { bucket: Some(bucket.clone()), ..Default::default() };
+    let fetch = async |start, limit| fetch_page(connection, &request, start, limit).await;
+    Ok(Pagination::ALL.collect(Vec::new(), fetch).await?.0)
+}
+
 async fn list(
     connection: &Connection,
     output: Output,
@@ -203,13 +235,32 @@ async fn list(
 ) -> Result<()> {
     let fetch = async |start, limit| fetch_page(connection, request, start, limit).await;
     let (snapshots, next) = pages.collect(start.into_bytes(), fetch).await?;
-    let json: Vec<_> = snapshots.iter().map(SnapshotJson::from).collect();
-    output.show(&json, || {
-        let rows = snapshots.iter().map(|info| vec![info.name.clone(), render::time(info.created_ms)]);
-        render::table(&[Column::Text("NAME"), Column::Text("CREATED")], rows)
-    })?;
+    let json: Vec<_> = snapshots.iter().map(|info| SnapshotJson::new(info, output)).collect();
+    output.show(&json, || table(&snapshots))?;
     print_truncation_notice(next.as_deref());
     Ok(())
+}
+
+fn origin(info: &om::SnapshotInfo) -> &'static str {
+    match info.origin() {
+        SnapshotOrigin::Manual => "manual",
+        SnapshotOrigin::Schedule => "schedule",
+        SnapshotOrigin::Restore => "restore",
+    }
+}
+
+fn protection(info: &om::SnapshotInfo) -> String {
+    if info.is_protected { "yes" } else { "no" }.to_owned()
+}
+
+fn table(snapshots: &[om::SnapshotInfo]) -> String {
+    use Column::{Number, Text};
+    let rows = snapshots.iter().map(|info| {
+        let at_least = if info.frees_more { "at least " } else { "" };
+        let frees = info.freed_bytes.map_or("-".to_owned(), |bytes| format!("{at_least}{}", render::bytes(bytes)));
+        vec![info.name.clone(), render::time(info.created_ms), origin(info).to_owned(), protection(info), frees]
+    });
+    render::table(&[Text("NAME"), Text("CREATED"), Text("ORIGIN"), Text("PROTECTED"), Number("FREES")], rows)
 }
 
 /// Returns at most `limit` changes from the request's cursor, and the cursor after them unless the diff is complete.
@@ -287,6 +338,8 @@ fn describe(info: &om::SnapshotInfo) -> String {
         ("Snapshot", info.name.clone()),
         ("Bucket", format!("/{}/{}", address.volume, address.bucket)),
         ("Created", render::time(info.created_ms)),
+        ("Origin", origin(info).to_owned()),
+        ("Protected", protection(info)),
     ];
     render::pairs(
         pairs.into_iter().chain(sizes.into_iter().filter_map(|(name, bytes)| Some((name, render::bytes(bytes?))))),
@@ -310,10 +363,28 @@ struct SnapshotJson<'a> {
     referenced_replicated_size: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     retained_replicated_size: Option<u64>,
+    /// Absent in Apache Ozone's rendering.
+    #[serde(flatten)]
+    own: Option<OwnFieldsJson>,
 }
 
-impl<'a> From<&'a om::SnapshotInfo> for SnapshotJson<'a> {
-    fn from(info: &'a om::SnapshotInfo) -> Self {
+/// The fields of a snapshot that Apache Ozone lacks.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OwnFieldsJson {
+    /// `MANUAL`, `SCHEDULE` or `RESTORE`.
+    origin: String,
+    protected: bool,
+    /// In a list, the bytes after replication that deleting only this snapshot would free.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    freed_replicated_size: Option<u64>,
+    /// Whether that size is a lower bound.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frees_more: Option<bool>,
+}
+
+impl<'a> SnapshotJson<'a> {
+    fn new(info: &'a om::SnapshotInfo, output: Output) -> Self {
         let (volume, bucket) = info.bucket.as_ref().map_or(("", ""), |address| (&*address.volume, &*address.bucket));
         Self {
             volume_name: volume,
@@ -325,6 +396,12 @@ impl<'a> From<&'a om::SnapshotInfo> for SnapshotJson<'a> {
             referenced_size: info.referenced_bytes,
             referenced_replicated_size: info.referenced_replicated_bytes,
             retained_replicated_size: info.held_bytes,
+            own: (!output.is_apache).then(|| OwnFieldsJson {
+                origin: origin(info).to_ascii_uppercase(),
+                protected: info.is_protected,
+                freed_replicated_size: info.freed_bytes,
+                frees_more: info.freed_bytes.map(|_| info.frees_more),
+            }),
         }
     }
 }
@@ -373,5 +450,24 @@ mod tests {
     fn default_snapshot_name_is_valid() {
         let name = default_snapshot_name();
         assert!(ozone_common::name::BucketName::new(&*name).is_ok() && name.len() == 20, "{name}");
+    }
+
+    #[test]
+    fn only_the_own_rendering_has_origin_protection_and_freed_space() {
+        let manual = om::SnapshotInfo { name: "m".into(), created_ms: 1, ..Default::default() };
+        let origin = SnapshotOrigin::Schedule as i32;
+        let scheduled =
+            om::SnapshotInfo { origin, is_protected: true, freed_bytes: Some(5), frees_more: true, ..manual.clone() };
+        let json = |is_apache| {
+            serde_json::to_value(SnapshotJson::new(&scheduled, Output { is_apache, ..render::TEXT_OUTPUT })).unwrap()
+        };
+        assert_eq!((&json(false)["origin"], &json(false)["freedReplicatedSize"]), (&"SCHEDULE".into(), &5.into()));
+        assert_eq!(json(true).get("origin"), None);
+        assert_eq!(
+            table(&[manual, scheduled]),
+            "NAME  CREATED                   ORIGIN    PROTECTED         FREES\n\
+             m     1970-01-01T00:00:00.001Z  manual    no                    -\n\
+             m     1970-01-01T00:00:00.001Z  schedule  yes        at least 5 B\n"
+        );
     }
 }

@@ -48,6 +48,7 @@ mod repair;
 mod rollback;
 mod shell;
 mod slow_clients;
+mod snapshot_commands;
 mod stale_replicas;
 mod status;
 mod tokens;

@@ -8,22 +8,22 @@ use ozone_integration_tests::{Cluster, aws, eventually, program, run, sha256};
 use serde_json::Value;
 
 /// Runs `ozone` with the space-separated arguments in `line`, asserts that it succeeds, and returns its stdout.
-fn ok(cluster: &Cluster, line: &str) -> String {
+pub fn ok(cluster: &Cluster, line: &str) -> String {
     run(&mut cluster.ozone(&words(line)))
 }
 
-fn words(line: &str) -> Vec<&str> {
+pub fn words(line: &str) -> Vec<&str> {
     line.split(' ').filter(|word| !word.is_empty()).collect()
 }
 
-fn json(cluster: &Cluster, line: &str) -> Value {
+pub fn json(cluster: &Cluster, line: &str) -> Value {
     let text = ok(cluster, &format!("{line} --json"));
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
 }
 
 /// Asserts that a command exits with `code`, prints nothing to stdout, and prints an error that contains `expected`.
 /// The error must be a single line unless it is a usage error.
-fn assert_fails(cluster: &Cluster, line: &str, code: i32, expected: &str) {
+pub fn assert_fails(cluster: &Cluster, line: &str, code: i32, expected: &str) {
     let Output { status, stdout, stderr } = cluster.ozone(&words(line)).output().unwrap();
     let stderr = String::from_utf8(stderr).unwrap();
     assert_eq!((status.code(), stdout.as_slice()), (Some(code), &b""[..]), "{line}: {stderr}");

@@ -107,6 +107,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-server",
             "ozone-gssapi",
             "ozone-http-client",
+            "ozone-iceberg",
         ],
     ),
     (SHARED_DEV_DEPENDENCY, &[]),

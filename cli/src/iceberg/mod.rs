@@ -1,4 +1,6 @@
-//! `ozone iceberg`: sets up warehouses for the Iceberg catalog.
+//! `ozone iceberg`: sets up warehouses for the Iceberg catalog, and restores their tables.
+
+mod restore;
 
 use std::process::ExitCode;
 
@@ -41,6 +43,11 @@ enum Command {
         #[arg(long, value_name = "URL", env = "OZONE_S3_ENDPOINT", value_parser = parse_endpoint)]
         endpoint: String,
     },
+    /// Restore one table or view from a snapshot of its warehouse, even if it was dropped, purged or renamed
+    ///
+    /// Afterwards the table has the given name, which can be its earlier or its present one. Other tables do not
+    /// change, and newer files are kept. The command prints how to undo the restore.
+    Restore(restore::RestoreArgs),
 }
 
 /// The URL is printed in three languages, so it must need quoting in none.
@@ -55,7 +62,11 @@ fn parse_endpoint(text: &str) -> Result<String> {
 impl Iceberg {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
-        let Self { command: Command::Create { warehouse, user, volume, endpoint }, output, cluster } = self;
+        let Self { command, output, cluster } = self;
+        let (warehouse, user, volume, endpoint) = match command {
+            Command::Create { warehouse, user, volume, endpoint } => (warehouse, user, volume, endpoint),
+            Command::Restore(restore) => return restore.run(&cluster, output).map(|()| ExitCode::SUCCESS),
+        };
         cluster.run(Manager::Om, None, async |connection| {
             let client = &connection.client;
             let ctx = connection.context();

@@ -1,0 +1,272 @@
+//! Plans a restore, starts it, and follows it to its end.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use ozone_client::proto::om::v1::{self as om, RestoreState};
+use ozone_common::RetryClass;
+use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::telemetry::print_stderr;
+use tokio::time::{Instant, sleep};
+
+use super::commands::Bucket;
+use super::output::{self, Changes, PlanJson, RestoreJson, Source};
+use crate::address::Address;
+use crate::confirm::confirm_async;
+use crate::connect::Connection;
+use crate::progress::Progress;
+use crate::render::{self, Output};
+
+/// The pause between two requests for the progress, which doubles from the first to the second value.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// The time between two lines of progress, if stderr is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// LIMIT: how long a command waits for an OM that has stopped responding during a restore.
+const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// A restore that has not started yet.
+pub struct Job {
+    bucket: Bucket,
+    source: Source,
+    request: om::StartRestore,
+    output: Output,
+}
+
+impl Job {
+    /// Returns a usage error if `bucket` is not the address of a bucket.
+    pub fn new(bucket: &Address, source: Source, paths: Vec<om::RestorePath>, output: Output) -> Result<Self> {
+        let bucket = Bucket::new(bucket)?;
+        let (snapshot, as_of_ms) = match &source {
+            Source::Snapshot(name) => (name.clone(), 0),
+            Source::AsOf(time) => (String::new(), time.last_ms()),
+        };
+        let request = om::StartRestore { bucket: bucket.address(), snapshot, as_of_ms, paths };
+        Ok(Self { bucket, source, request, output })
+    }
+
+    /// Makes the restore use `snapshot`, which an earlier plan has selected for its time.
+    pub fn with_snapshot(self, snapshot: String) -> Self {
+        Self { request: om::StartRestore { snapshot, as_of_ms: 0, ..self.request }, ..self }
+    }
+
+    /// Returns the context of an error, which repeats the time as it was understood.
+    fn failure(&self) -> String {
+        format!("failed to restore {} {}", output::subject(&self.bucket, &self.request.paths), self.source)
+    }
+
+    async fn page(&self, connection: &Connection, cursor: Bytes, limit: u32) -> ozone_common::Result<om::RestorePlan> {
+        let request = om::PlanRestore { restore: Some(self.request.clone()), cursor, limit };
+        connection.client.plan_restore(&connection.context(), request).await
+    }
+
+    /// Returns the snapshot or the versions that the restore would use.
+    ///
+    /// # Errors
+    /// Returns the OM's errors, such as `KeyNotFound` for a path that the source lacks.
+    pub async fn resolve(&self, connection: &Connection) -> ozone_common::Result<om::RestoreSource> {
+        Ok(self.page(connection, Bytes::new(), 1).await?.source.unwrap_or_default())
+    }
+
+    /// Passes each page of the plan to `on_page`, and returns the last one.
+    async fn plan(
+        &self,
+        connection: &Connection,
+        mut on_page: impl FnMut(&om::RestorePlan) -> io::Result<()>,
+    ) -> Result<om::RestorePlan> {
+        let mut cursor = Bytes::new();
+        loop {
+            let page = self.page(connection, cursor, LIST_LIMIT_MAX).await.with_context(|| self.failure())?;
+            on_page(&page)?;
+            if page.next.is_empty() {
+                return Ok(page);
+            }
+            cursor = page.next;
+        }
+    }
+
+    /// Prints the changes that the restore would make.
+    ///
+    /// # Errors
+    /// Returns the OM's errors, and fails after the list if the restore would be refused.
+    pub async fn dry_run(&self, connection: &Connection) -> Result<()> {
+        let subject = output::subject(&self.bucket, &self.request.paths);
+        let mut changes = Changes::new(self.output, "changes");
+        let mut is_first = true;
+        let print = |page: &om::RestorePlan| {
+            if std::mem::take(&mut is_first) {
+                let source = output::source(&page.source.clone().unwrap_or_default(), Some(&self.source));
+                self.output.line(format_args!("dry run: {subject} {source}"))?;
+            }
+            changes.print(&page.changes)
+        };
+        let last = self.plan(connection, print).await?;
+        let counts = last.counts.unwrap_or_default();
+        changes.end(&PlanJson::new(&last, &self.source), || match counts.total() {
+            0 => "nothing to change".to_owned(),
+            _ => format!("would be {}", output::counts(counts)),
+        })?;
+        ensure!(last.refusal.is_empty(), "the restore would be refused: {}", last.refusal);
+        Ok(())
+    }
+
+    /// Returns the plan's last page, which has the sums.
+    ///
+    /// # Errors
+    /// Returns the OM's errors, and fails if the restore would be refused.
+    pub async fn check(&self, connection: &Connection) -> Result<om::RestorePlan> {
+        let bar = Progress::operations("counting the changes".to_owned(), None);
+        let show = |page: &om::RestorePlan| {
+            bar.set(page.counts.unwrap_or_default().total());
+            Ok(())
+        };
+        let last = self.plan(connection, show).await?;
+        ensure!(last.refusal.is_empty(), "{}: {}", self.failure(), last.refusal);
+        Ok(last)
+    }
+
+    /// On a terminal, asks the user to confirm a restore that deletes or replaces keys, or that has another `effect`.
+    /// A script is not asked, because a restore can be undone.
+    ///
+    /// # Errors
+    /// Fails like [`Self::check`], or if the user declines.
+    pub async fn confirm(&self, connection: &Connection, effect: Option<&str>) -> Result<()> {
+        if !io::stdin().is_terminal() {
+            return Ok(());
+        }
+        let plan = self.check(connection).await?;
+        let counts = plan.counts.unwrap_or_default();
+        if counts.deleted == 0 && counts.replaced == 0 && effect.is_none() {
+            return Ok(());
+        }
+        let subject = output::subject(&self.bucket, &self.request.paths);
+        let source = output::source(&plan.source.unwrap_or_default(), Some(&self.source));
+        let effect = effect.map(|effect| format!("{}.\n", render::name(effect.as_bytes()))).unwrap_or_default();
+        let counts = output::counts(counts);
+        confirm_async(format!("Restore {subject} {source}.\n{effect}To be {counts}.\nYou can undo it for 7 days")).await
+    }
+
+    /// Starts the restore and, if `waits`, follows it to its end.
+    ///
+    /// # Errors
+    /// Returns the OM's errors, and fails after the summary if the restore has ended without making all changes.
+    pub async fn run(&self, connection: &Connection, waits: bool) -> Result<()> {
+        let list = self.bucket.restores("list", "");
+        let notice = Notice(Some(format!("the restore may have started; to find out, run:\n  {list}")));
+        let started = connection.client.start_restore(&connection.context(), self.request.clone()).await;
+        if started.as_ref().err().is_none_or(|error| error.retry == RetryClass::Never) {
+            notice.dismiss();
+        }
+        let info = started.with_context(|| self.failure())?;
+        let source = Some(&self.source);
+        self.output.line(output::heading(&self.bucket, &info, source))?;
+        match waits || !info.is_active() {
+            true => finish(connection, self.output, &self.bucket, info, source).await,
+            false => report(connection, self.output, &self.bucket, &info, source).await,
+        }
+    }
+}
+
+/// A text that is printed if the command ends early. Ctrl-C drops the command's future, and this value with it.
+struct Notice(Option<String>);
+
+impl Notice {
+    fn dismiss(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Notice {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|text| print_stderr(format_args!("note: {text}")));
+    }
+}
+
+/// Waits until a restore has ended, and prints its result.
+///
+/// # Errors
+/// Fails unless the restore has made all changes.
+pub async fn finish(
+    connection: &Connection,
+    output: Output,
+    bucket: &Bucket,
+    info: om::RestoreStatus,
+    source: Option<&Source>,
+) -> Result<()> {
+    let id = info.id;
+    let notice = Notice(Some(format!("restore {id} continues in the cluster\n{}", output::next_steps(bucket, id))));
+    let info = wait(connection, bucket, info).await?;
+    notice.dismiss();
+    report(connection, output, bucket, &info, source).await?;
+    match info.state() {
+        RestoreState::Done => Ok(()),
+        RestoreState::Incomplete => bail!("restore {id} is incomplete; changes skipped: {}", info.skipped),
+        RestoreState::Cancelled => bail!("restore {id} was cancelled"),
+        _ => bail!("restore {id} has failed: {}", info.error),
+    }
+}
+
+async fn wait(connection: &Connection, bucket: &Bucket, mut info: om::RestoreStatus) -> Result<om::RestoreStatus> {
+    let bar = Progress::operations(String::new(), Some(0));
+    let mut pause = POLL_INTERVALS.0;
+    let mut next_line = Instant::now() + LINE_INTERVAL;
+    while info.is_active() {
+        bar.set_total(info.planned.unwrap_or_default().total());
+        bar.set(info.done.unwrap_or_default().total().saturating_add(info.skipped));
+        let label = if info.state() == RestoreState::Checking { "checking" } else { "restoring" };
+        if !bar.set_label(label.to_owned()) && Instant::now() >= next_line {
+            bar.print(&output::summary(&info));
+            next_line = Instant::now() + LINE_INTERVAL;
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(POLL_INTERVALS.1);
+        let request = om::GetRestore { bucket: bucket.address(), id: info.id, ..Default::default() };
+        info = fetch(connection, request, |line| bar.print(line)).await?;
+    }
+    Ok(info)
+}
+
+/// Returns the state of a restore. It waits out a restart of the OM or an election, after which the restore resumes.
+async fn fetch(connection: &Connection, request: om::GetRestore, warn: impl FnOnce(&str)) -> Result<om::RestoreStatus> {
+    let deadline = Instant::now() + OUTAGE_MAX;
+    let mut warn = Some(warn);
+    loop {
+        match connection.client.get_restore(&connection.context(), request.clone()).await {
+            Err(error) if error.retry != RetryClass::Never && Instant::now() < deadline => {
+                if let Some(warn) = warn.take() {
+                    warn(&format!("warning: failed to get the progress; retrying: {error}"));
+                }
+                sleep(POLL_INTERVALS.1).await;
+            }
+            fetched => return fetched.with_context(|| format!("failed to get the state of restore {}", request.id)),
+        }
+    }
+}
+
+/// Prints the changes that a restore has skipped, its summary, and the commands that the user may need next.
+///
+/// # Errors
+/// Returns the OM's errors.
+pub async fn report(
+    connection: &Connection,
+    output: Output,
+    bucket: &Bucket,
+    info: &om::RestoreStatus,
+    source: Option<&Source>,
+) -> Result<()> {
+    let mut skipped = Changes::new(output, "skipped");
+    let mut request =
+        om::GetRestore { bucket: bucket.address(), id: info.id, skipped_start: 0, skipped_limit: LIST_LIMIT_MAX };
+    while request.skipped_start < info.skipped {
+        let page = fetch(connection, request.clone(), |line| print_stderr(line)).await?.skipped_changes;
+        if page.is_empty() {
+            let count = info.skipped - request.skipped_start;
+            print_stderr(format_args!("warning: the OM has not listed {count} of the skipped changes"));
+            break;
+        }
+        skipped.print(&page)?;
+        request.skipped_start += page.len() as u64;
+    }
+    Ok(skipped.end(&RestoreJson::new(bucket, info, source), || output::result(bucket, info))?)
+}
