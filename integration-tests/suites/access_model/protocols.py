@@ -12,6 +12,7 @@ import os
 import re
 import socket
 import struct
+import threading
 from dataclasses import dataclass
 from functools import cache
 from urllib.parse import quote, urlencode, urlsplit
@@ -64,7 +65,8 @@ class Om:
         options += [("grpc.enable_retries", 0)]
         self.channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(roots, identity, identity), options)
         self.types = DescriptorPool(ProtoReflectionDescriptorDatabase(self.channel))
-        self._stub = cache(self._create_stub)
+        # The pool of types is not thread-safe.
+        self._stub, self._lock = cache(self._create_stub), threading.Lock()
 
     def _create_stub(self, name):
         method = self.types.FindServiceByName(OM_SERVICE).methods_by_name[name]
@@ -77,7 +79,8 @@ class Om:
         return GetMessageClass(message_type)(**fields).SerializeToString()
 
     def call(self, method, metadata=(), /, **fields):
-        request, stub = self._stub(method)
+        with self._lock:
+            request, stub = self._stub(method)
         try:
             return stub(request(**fields), metadata=metadata, timeout=TIMEOUT)
         except grpc.RpcError as error:

@@ -1,0 +1,90 @@
+"""What a bucket shows, and what a restore must make of it. A *state* maps each path to its `Entry`."""
+
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A key, or without `data` a directory. Only buckets with directories have the fields from `group` on."""
+
+    data: bytes | None = field(repr=False)
+    owner: str
+    etag: str = ""
+    content_type: str = ""
+    metadata: tuple = ()
+    tags: tuple = ()
+    is_encrypted: bool = False
+    s3_readers: tuple = ()
+    native_acl: tuple = ()
+    group: str = ""
+    mode: int = 0
+    posix_acl: tuple = ()
+    xattrs: tuple = ()
+
+    @property
+    def is_directory(self):
+        return self.data is None
+
+    def describe(self):
+        """Returns the fields, with a digest in place of the data."""
+        return vars(self) | {"data": self.data and f"{len(self.data)} bytes, {sha256(self.data).hexdigest()[:12]}"}
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The part of a bucket that a restore covers. An empty `path` is the whole bucket."""
+
+    path: str = ""
+    # "tree" is a file or a directory, "key" is one flat key, and "prefix" is all keys that start with the path.
+    kind: str = "prefix"
+    to: str = ""
+    keeps_new: bool = False
+
+    @property
+    def target(self):
+        return self.to or self.path
+
+    def part(self, state, root):
+        """Returns the entries at or below `root`."""
+        if self.kind == "prefix":
+            return {path: entry for path, entry in state.items() if path.startswith(root)}
+        return subtree(state, root) if self.kind == "tree" else {path: state[path] for path in state.keys() & {root}}
+
+    def arguments(self, bucket):
+        flags = ["--keep-new"] * self.keeps_new + [f"--to={bucket}/{self.to}", "--overwrite"] * bool(self.to)
+        flags += ["--prefix"] * (self.kind == "prefix" and self.path[-1:] not in ("", "/"))
+        return [f"{bucket}/{self.path}".removesuffix("/" * (not self.path)), *flags]
+
+
+def ancestors(path):
+    return [path[:index] for index, letter in enumerate(path) if letter == "/"]
+
+
+def subtree(state, root):
+    return {path: entry for path, entry in state.items() if f"{path}/".startswith(f"{root}/")}
+
+
+def restored(current, source, selection, has_directories):
+    """Returns the state after a restore."""
+    wanted = selection.part(source, selection.path)
+    wanted = {selection.target + path.removeprefix(selection.path): entry for path, entry in wanted.items()}
+    removed = {} if selection.keeps_new else selection.part(current, selection.target)
+    state = {path: entry for path, entry in current.items() if path not in removed} | wanted
+    if not has_directories:
+        return state
+    state = {path: source[path] for path in ancestors(selection.target) if wanted and path not in state} | state
+    # A file that returns takes the place of a newer directory.
+    return {
+        path: it for path, it in state.items() if all(up in state and state[up].is_directory for up in ancestors(path))
+    }
+
+
+def differences(found, expected):
+    """Returns one line for each path at which two states differ."""
+    lines = [f"{path} is missing" for path in expected.keys() - found.keys()]
+    lines += [f"{path} should not exist" for path in found.keys() - expected.keys()]
+    for path in (path for path in found.keys() & expected.keys() if found[path] != expected[path]):
+        one, other = found[path].describe(), expected[path].describe()
+        lines += [f"{path} has {name} {one[name]!r}, not {other[name]!r}" for name in one if one[name] != other[name]]
+    return sorted(lines)
