@@ -108,7 +108,11 @@ class Journey:
     def set_up(self):
         self.keys = exported(self.follow("one-machine.md#Set up the server"))
         self.clients.append(self.admin.s3(self.keys))
+        self.follow("one-machine.md#Schedule snapshots")
         self.s3.create_bucket(Bucket=BUCKET)
+        assert self.admin.json(f"sh snapshot schedule show /s3v/{BUCKET}")["effective"]
+        # A snapshot at the full hour would keep the old copies, and so change the usage after the conversion.
+        self.admin.run("sh snapshot schedule remove /s3v")
         assert "rs-3-2" in self.admin.run(f"sh bucket info /s3v/{BUCKET}")
         assert set(self.admin.shell("ps -C ozone -o user=").split()) == {"ozone"}
         self.old = Objects(self.s3, BUCKET)
