@@ -14,6 +14,8 @@ const FILES: &[&str] = &[
     "om/v1/file.proto",
     "om/v1/fsck.proto",
     "om/v1/snapshot.proto",
+    "om/v1/schedule.proto",
+    "om/v1/restore.proto",
     "om/v1/acl.proto",
     "om/v1/delegation.proto",
     "om/v1/identity.proto",

@@ -35,6 +35,8 @@ pub(crate) struct Metrics {
     pub lifecycle_checks: Counter,
     /// Number of buckets that have lifecycle work.
     pub lifecycle_buckets: Gauge,
+    /// Number of buckets that lack a scheduled snapshot.
+    pub snapshots_missed: Gauge,
     /// Number of objects that workers have copied.
     pub work_copies: Counter,
     /// Bytes that workers have copied, before replication.
@@ -65,6 +67,7 @@ impl Metrics {
             expired_grants: counter!("ozone_om_expired_grants_total"),
             lifecycle_checks: counter!("ozone_om_lifecycle_checks_total"),
             lifecycle_buckets: gauge!("ozone_om_lifecycle_pending_buckets"),
+            snapshots_missed: gauge!("ozone_om_snapshots_missed"),
             work_copies: counter!("ozone_om_work_copies_total"),
             work_copied_bytes: counter!("ozone_om_work_copied_bytes_total"),
             work_failures: counter!("ozone_om_work_failures_total"),

@@ -255,6 +255,8 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(key_use::run_loop(om.access.clone(), shutdown.clone()));
     tasks.spawn(reencrypt::run_loop(om.access.clone(), shutdown.clone()));
     tasks.spawn(crate::background::work::run_loop(om.work.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(crate::background::schedule::run_loop(om.shared.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(crate::background::restore::run_loop(om.access.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.access.clone(), wakers, shutdown.clone()));
     tasks.spawn(crate::fsck::run_loop(
         om.fsck.clone(),

@@ -9,6 +9,8 @@ pub mod convert;
 mod envelope;
 pub mod inode;
 pub mod lifecycle;
+pub mod restore;
+pub mod schedule;
 pub mod site;
 pub mod space;
 

@@ -99,7 +99,7 @@ pub mod write;
 
 /// The request and response messages of the OM and the SCM.
 pub mod proto {
-    pub use ozone_proto::{common, consensus, om, scm, site, space};
+    pub use ozone_proto::{common, consensus, om, schedule, scm, site, space};
 }
 
 pub use client::Client;

@@ -534,6 +534,20 @@ operations! {
     list_snapshottable: ListSnapshottable => Snapshottable(om::SnapshottableList);
     /// Returns one page of the changes between two snapshots.
     diff_snapshots: DiffSnapshots => SnapshotDiff(om::SnapshotDiff);
+    /// Sets or removes the snapshot schedule of a bucket, or the default of a volume.
+    set_snapshot_schedule: SetSnapshotSchedule => SnapshotSchedule(om::SnapshotScheduleInfo);
+    /// Returns the snapshot schedule of a bucket, or the default of a volume.
+    get_snapshot_schedule: GetSnapshotSchedule => SnapshotSchedule(om::SnapshotScheduleInfo);
+    /// Starts to restore keys from a snapshot or as of a time. [`Client::get_restore`] returns its progress.
+    start_restore: StartRestore => Restore(om::RestoreStatus);
+    /// Returns one page of the changes that a restore would make.
+    plan_restore: PlanRestore => RestorePlan(om::RestorePlan);
+    /// Returns the progress of a restore, and one page of the changes that it has skipped.
+    get_restore: GetRestore => Restore(om::RestoreStatus);
+    /// Returns one page of the list of a bucket's restores.
+    list_restores: ListRestores => Restores(om::RestoreList);
+    /// Stops a restore. Its changes so far stay.
+    cancel_restore: CancelRestore => Restore(om::RestoreStatus);
     /// Replaces a key's blocks with a copy. This is the last step of [`Client::rewrite_key`].
     commit_rewrite: RewriteKey => KeyCommitted(om::KeyCommitted);
     /// Replaces the tags of a key or of one of its versions.

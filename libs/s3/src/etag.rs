@@ -1,5 +1,5 @@
 //! Entity tags (ETags). An ETag is the MD5 of an object's data, or the MD5 of its parts' MD5s followed by the number of
-//! parts. A key that was not written through S3 has no MD5, so its ETag is its generation.
+//! parts. A key that was not written through S3 has no MD5, so its ETag is the generation of its data.
 
 use ozone_proto::om::v1 as om;
 
@@ -24,6 +24,7 @@ impl ETag {
         let meta = info.meta.as_ref();
         match meta.and_then(|meta| <[u8; 16]>::try_from(meta.etag_md5.as_ref()).ok()) {
             Some(md5) => Self::Md5 { md5, parts: meta.map_or(0, |meta| meta.etag_parts) },
+            None if info.restored_from != 0 => Self::Generation(info.restored_from),
             None => Self::Generation(info.generation),
         }
     }
@@ -139,6 +140,7 @@ mod tests {
         let key = om::KeyInfo { generation: 7, ..Default::default() };
         assert_eq!(ETag::from_key(&key).quoted(), "\"0000000000000007-0\"");
         assert_eq!(ETag::from_key(&key).must_match().if_generation, 7);
+        assert_eq!(ETag::from_key(&om::KeyInfo { restored_from: 5, ..key.clone() }), ETag::Generation(5));
         let meta = om::ObjectMeta { etag_md5: vec![1; 16].into(), etag_parts: 3, ..Default::default() };
         let key = om::KeyInfo { meta: Some(meta), ..key };
         assert_eq!(ETag::from_key(&key), ETag::Md5 { md5: [1; 16], parts: 3 });

@@ -14,6 +14,8 @@ pub mod lifecycle;
 pub mod notify;
 pub mod reclaim;
 pub mod reencrypt;
+pub mod restore;
+pub mod schedule;
 pub mod site;
 pub mod time;
 pub mod work;
@@ -30,6 +32,9 @@ use crate::core::Hint;
 use crate::log::Log;
 use crate::service::Shared;
 
+/// Interval at which a loop that must not wait for a hint checks whether this member has become the leader.
+const LEADER_POLL_MS: u64 = 1000;
+
 /// The signals that wake the background loops.
 #[derive(Debug, Default)]
 pub struct Wakers {
@@ -43,6 +48,12 @@ pub struct Wakers {
     work: Notify,
     /// The buckets of the work hints that the loop has not taken yet.
     work_buckets: Mutex<BTreeSet<BucketId>>,
+    schedules: Notify,
+    /// The buckets of the schedule hints that the loop has not taken yet.
+    schedule_buckets: Mutex<BTreeSet<Option<BucketId>>>,
+    restores: Notify,
+    /// The buckets of the restore hints that the loop has not taken yet.
+    restore_buckets: Mutex<BTreeSet<BucketId>>,
     /// Never notified, because housekeeping runs only on a timer.
     housekeeping: Notify,
 }
@@ -64,6 +75,14 @@ impl Wakers {
             Hint::Work(bucket) => {
                 self.work_buckets.lock().insert(bucket);
                 self.work.notify_one();
+            }
+            Hint::Schedules(bucket) => {
+                self.schedule_buckets.lock().insert(bucket);
+                self.schedules.notify_one();
+            }
+            Hint::Restores(bucket) => {
+                self.restore_buckets.lock().insert(bucket);
+                self.restores.notify_one();
             }
             Hint::EventsDropped { bucket, count, reason } => notify::report_dropped(bucket, None, count, reason),
         }

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use ozone_common::id::BucketId;
 use ozone_common::replication::Replication;
 
 use super::transaction::Tx;
@@ -76,24 +77,32 @@ impl Tx<'_> {
     }
 
     /// Frees some or all slices of a key's row.
-    pub fn free_slices(&mut self, slices: &[Slice], row: &KeyRow) {
-        self.free_committed(slices, row.length, row.replication(), row.generation);
+    pub fn free_slices(&mut self, bucket: BucketId, slices: &[Slice], row: &KeyRow) -> Result<(), CoreError> {
+        self.free_committed(bucket, (slices, row.length), row.replication(), row.generation)
     }
 
     /// Frees the blocks of a part.
-    pub fn free_part(&mut self, part: &PartRow, replication: Replication) {
-        self.free_committed(&part.slices, part.length, replication, UNKNOWN_BIRTH);
+    pub fn free_part(&mut self, bucket: BucketId, part: &PartRow, replication: Replication) -> Result<(), CoreError> {
+        self.free_committed(bucket, (&part.slices, part.length), replication, UNKNOWN_BIRTH)
     }
 
-    fn free_committed(&mut self, slices: &[Slice], row_length: u64, replication: Replication, row_birth: u64) {
+    /// Frees the slices of a row or part of `row_length` bytes, except those that [another row](super::sharing) owns.
+    fn free_committed(
+        &mut self,
+        bucket: BucketId,
+        (slices, row_length): (&[Slice], u64),
+        replication: Replication,
+        row_birth: u64,
+    ) -> Result<(), CoreError> {
         for slice in slices {
-            let born = birth(slice, row_birth);
-            let length = if slice.sealed_length == 0 { row_length } else { slice.sealed_length };
-            let blocks = self.freed.by_birth.entry(born).or_default();
-            blocks.bytes = blocks.bytes.saturating_add(replication.stored(length));
-            blocks.ranges.push(BlockSpan { first: slice.block, extra_count: 0 });
+            if !self.remove_extra_owner(bucket, slice.block)? {
+                let blocks = self.freed.by_birth.entry(birth(slice, row_birth)).or_default();
+                blocks.bytes = blocks.bytes.saturating_add(replication.stored(slice.length_in(row_length)));
+                blocks.ranges.push(BlockSpan { first: slice.block, extra_count: 0 });
+            }
         }
         self.freed.span_count += slices.len();
+        Ok(())
     }
 
     /// Keeps all blocks that this command frees until `not_before_ms`, if that is later than the default time.

@@ -2,7 +2,7 @@
 //! use them.
 //!
 //! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted` or
-//!   `pinned`, or an unused ID of a live grant.
+//!   `pinned`, or an unused ID of a live grant. A shared block has exactly as many further slices as its row counts.
 //! - *Pins*: every window has a hold, and holds the rows of `pinned` that it owns. Each owner's share is the sum of its
 //!   rows. The running totals in `deleted` ascend.
 //! - *Granted once*: every used block of a live grant is referenced or freed, and no two live grants share a block.
@@ -56,6 +56,7 @@ use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::setting;
+use crate::tables::shared::{self, SharedRow};
 use crate::tables::snapshot::{self, Scope, SnapshotRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, UsageRow};
@@ -111,6 +112,8 @@ struct Checker {
     violations: Vec<String>,
     /// For each block, a description of the row that references it.
     owners: BTreeMap<u64, String>,
+    /// For each shared block, the number of its additional owners that were not found yet.
+    extra_owners: BTreeMap<u64, u64>,
     used_blocks: BTreeSet<u64>,
     usage: BTreeMap<(u64, u64), UsageRow>,
     /// The parent of each directory in the FSO buckets, by bucket ID and directory ID.
@@ -132,6 +135,12 @@ fn rows(view: &dyn Read, table: Table) -> Result<Vec<(Bytes, Bytes)>> {
 impl Checker {
     fn add_owner(&mut self, block: u64, owner: String) {
         if let Some(previous) = self.owners.get(&block) {
+            if let Some(extra @ 1..) = self.extra_owners.get_mut(&block)
+                && ![previous, &owner].iter().any(|it| it.starts_with("delete") || it.starts_with("live grant"))
+            {
+                *extra -= 1;
+                return;
+            }
             self.violations.push(format!("block {block:#x} is referenced by both {previous} and {owner}"));
         } else {
             self.owners.insert(block, owner);
@@ -239,8 +248,21 @@ impl Checker {
         Ok(())
     }
 
+    fn load_shared_blocks(&mut self, view: &dyn Read) -> Result<()> {
+        for (row_key, row_value) in rows(view, shared::TABLE)? {
+            let (id, rest) = split_u64(shared::TABLE, &row_key)?;
+            let row: SharedRow = decode(shared::TABLE, row_value)?;
+            self.extra_owners.insert(split_u64(shared::TABLE, rest)?.0, row.extra_owners);
+            if bucket::by_id(view, BucketId(id))?.is_some() {
+                self.usage.entry((id, 0)).or_default().shared_bytes += row.bytes;
+            }
+        }
+        Ok(())
+    }
+
     fn check_keys(&mut self, view: &dyn Read) -> Result<()> {
         let fso_buckets = self.load_directories(view)?;
+        self.load_shared_blocks(view)?;
         for (row_key, row_value) in rows(view, key::TABLE)? {
             let (bucket, name) = key::split(&row_key)?;
             let directory = match fso_buckets.contains(&bucket.get()) {
@@ -501,6 +523,8 @@ impl Checker {
                 self.add_owner(slice.block, format!("part {number} of upload {id}"));
             }
         }
+        let unowned = self.extra_owners.iter().filter(|(_, extra)| **extra != 0);
+        self.violations.extend(unowned.map(|(block, extra)| format!("block {block:#x} lacks {extra} of its owners")));
         Ok(())
     }
 

@@ -27,6 +27,8 @@ pub(crate) mod maintenance;
 mod multipart;
 pub(crate) mod permissions;
 pub(crate) mod queries;
+pub(crate) mod restore;
+mod sharing;
 pub(crate) mod site;
 pub(crate) mod snapshots;
 pub(crate) mod statistics;
@@ -120,6 +122,10 @@ pub enum Hint {
     Lifecycle(BucketId),
     /// A pass over a bucket was started for the work table.
     Work(BucketId),
+    /// The schedule of this bucket, or of any, may have changed.
+    Schedules(Option<BucketId>),
+    /// A restore of this bucket was started or cancelled.
+    Restores(BucketId),
     /// Events were dropped.
     EventsDropped {
         /// The bucket of the events.
@@ -356,6 +362,9 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::CreateSnapshot { address, caller, name } => snapshot::create(tx, &address, &caller, &name),
         Command::DeleteSnapshot { address, caller, name } => snapshot::delete(tx, &address, &caller, &name),
         Command::RenameSnapshot { address, caller, name, to } => snapshot::rename(tx, &address, &caller, &name, &to),
+        Command::SetSchedule(of, schedule) => snapshots::schedule::set(tx, &of, schedule),
+        Command::AdvanceSchedule(bucket) => snapshots::schedule::advance(tx, bucket),
+        Command::Restore(command) => restore::run(tx, command),
         Command::ReclaimSnapshot { limit } => snapshots::reclaim::reclaim(tx, limit),
         Command::CheckInodeIndex => inodes::check_enabled(tx),
         Command::IndexBucket { bucket, limit } => inodes::index_bucket(tx, bucket, limit),

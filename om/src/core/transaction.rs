@@ -36,6 +36,7 @@ use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 use crate::tables::open;
+use crate::tables::shared::SharedRow;
 use crate::tables::snapshot::{self, ScopeRow};
 use crate::tables::statistics::{self, Node};
 use crate::tables::usage::{self, UsageRow};
@@ -55,6 +56,8 @@ pub(crate) struct Tx<'a> {
     pub batch: Batch,
     pub hints: Vec<Hint>,
     pub(super) freed: Freed,
+    /// The blocks whose owners this command has changed.
+    pub(super) shared_blocks: BTreeMap<(BucketId, u64), SharedRow>,
     freed_uploads: u16,
     freed_directories: u16,
     new_directories: u16,
@@ -110,6 +113,8 @@ struct BucketState {
     has_work: bool,
     replication: u32,
     site: Option<SiteRole>,
+    /// Whether each block has one owner. That is unknown for a deleted bucket.
+    has_only_own_blocks: bool,
 }
 
 impl From<&BucketRow> for BucketState {
@@ -123,6 +128,7 @@ impl From<&BucketRow> for BucketState {
             has_work: row.has_work,
             replication: row.replication,
             site: row.site,
+            has_only_own_blocks: !row.shares_blocks,
         }
     }
 }
@@ -160,6 +166,8 @@ pub(crate) enum EmptyDirectoryPolicy {
 /// of blocks that the SCM accepts in one call.
 pub(super) const FREED_MAX: usize = 50_000;
 const ROWS_BYTES_MAX: usize = 1 << 20;
+/// The size of the change of a shared block's row, which is written only at the end.
+const SHARED_ROW_BYTES: usize = 48;
 
 impl<'a> Tx<'a> {
     pub fn new(settings: &'a Settings, view: &'a NamespaceView<'a>, stamp: Stamp, caller: Caller) -> Self {
@@ -173,6 +181,7 @@ impl<'a> Tx<'a> {
             batch: Batch::new(),
             hints: Vec::new(),
             freed: Freed::new(stamp.now_ms.saturating_add(settings.read_token_ttl_ms)),
+            shared_blocks: BTreeMap::new(),
             freed_uploads: 0,
             freed_directories: 0,
             new_directories: 0,
@@ -219,7 +228,8 @@ impl<'a> Tx<'a> {
 
     /// Returns whether this command has reached its size limits and should leave remaining work to the next command.
     pub fn is_full(&self) -> bool {
-        self.freed.span_count > FREED_MAX || self.batch.size() > ROWS_BYTES_MAX
+        self.freed.span_count > FREED_MAX
+            || self.batch.size() + self.shared_blocks.len() * SHARED_ROW_BYTES > ROWS_BYTES_MAX
     }
 
     /// Returns the row of a bucket, following links, and records the bucket's quotas and latest snapshot.
@@ -298,6 +308,11 @@ impl<'a> Tx<'a> {
     /// Returns whether a bucket exists and has rows or counters in the work table.
     pub fn has_work(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.has_work)
+    }
+
+    /// Returns whether a block of a bucket may have several owners.
+    pub fn shares_blocks(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
+        Ok(!self.bucket_state(bucket)?.has_only_own_blocks)
     }
 
     /// Returns a bucket's role in site replication, if it has one.
@@ -449,15 +464,16 @@ impl<'a> Tx<'a> {
 
     /// Frees the blocks, inline value or parts that `row` references. Blocks are freed no earlier than `not_before_ms`,
     /// if that is later than the default time. The caller must update or delete the row itself.
-    pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) {
+    pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) -> Result<(), CoreError> {
         self.delay_frees(not_before_ms);
-        self.free_slices(&row.slices, row);
+        self.free_slices(bucket, &row.slices, row)?;
         if row.is_inline() {
             self.batch.delete(value::TABLE, value::key(bucket, row.generation).to_vec());
         }
         if !row.upload.is_empty() {
             self.free_upload(bucket, row.upload.clone(), row.replication());
         }
+        Ok(())
     }
 
     /// Writes an entry at a vacant location and adds it to the usage counters.
@@ -542,6 +558,7 @@ impl<'a> Tx<'a> {
         self.update_work()?;
         self.update_expiry_index()?;
         self.write_freed()?;
+        self.write_shared_blocks();
         self.record_changed_directories()?;
         self.update_volume_usage()?;
         for (id, row) in &self.usage {

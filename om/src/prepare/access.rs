@@ -162,6 +162,19 @@ pub fn set_attributes(request: &om::SetAttributes) -> Required {
     entry(&request.bucket, (&request.path, None), Right::Write, operations)
 }
 
+/// Requires only that the volumes and links on the way to a bucket admit the caller.
+pub fn reach(address: &Bucket) -> Required {
+    Ok(vec![RequiredAccess::to_reach(convert::address(address.clone())?)])
+}
+
+/// Requires READ on the volume if the address has no bucket, and otherwise what `on_bucket` does.
+pub fn volume_or(address: &Bucket, on_bucket: impl FnOnce(&Bucket) -> Required) -> Required {
+    match address {
+        Some(address) if address.bucket.is_empty() => volume(&address.volume, Right::Read),
+        _ => on_bucket(address),
+    }
+}
+
 pub fn rename(request: &om::RenameKey) -> Required {
     let om::RenameKey { bucket, from, to, replace, .. } = request;
     // A superuser empties the trash, so moving a tree there requires the permissions to delete it.

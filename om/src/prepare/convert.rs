@@ -19,8 +19,8 @@ use ozone_proto::om::v1 as om;
 
 use crate::core::checksum_length;
 use crate::core::command::{
-    Address, BucketLockRow, Conditions, Data, EventType, NewAttributes, ObjectMetadata, SetAttributes, VersionId,
-    Versioning,
+    Address, BucketLockRow, Conditions, Data, EventType, NewAttributes, ObjectMetadata, ScheduleOf, SetAttributes,
+    VersionId, Versioning,
 };
 use crate::tables::key::{AttributesRow, ChecksumRow, Pair, pack_meta, to_pairs};
 use crate::tables::upload::UploadId;
@@ -39,6 +39,19 @@ const SALT_LENGTH: usize = 16;
 pub fn address(address: Option<om::BucketAddress>) -> Result<Address, Error> {
     let om::BucketAddress { volume, bucket } = required(address, "bucket")?;
     Ok(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(bucket)? })
+}
+
+/// Validates the address of a bucket or, if it has no bucket name, of a volume.
+pub fn schedule_of(wire: Option<om::BucketAddress>) -> Result<ScheduleOf, Error> {
+    match required(wire, "bucket")? {
+        om::BucketAddress { volume, bucket } if bucket.is_empty() => Ok(ScheduleOf::Volume(VolumeName::new(volume)?)),
+        wire => address(Some(wire)).map(ScheduleOf::Bucket),
+    }
+}
+
+/// Validates a snapshot schedule.
+pub fn schedule(wire: Option<om::SnapshotSchedule>) -> Result<Option<om::SnapshotSchedule>, Error> {
+    wire.map(|schedule| om::SnapshotSchedule::new(schedule.tiers)).transpose()
 }
 
 /// Validates a key name.

@@ -58,7 +58,11 @@ pub fn check_definition(definition: &om::Definition) -> Result<(), Error> {
         }
         Some(Value::Identity(identity)) => names.extend(identity.groups.iter().map(String::as_str)),
         Some(Value::Key(key)) => names.push(&key.user),
-        Some(Value::Bucket(bucket)) => drop(bucket.lock.map(convert::bucket_lock).transpose()?),
+        Some(Value::Bucket(bucket)) => {
+            bucket.lock.map(convert::bucket_lock).transpose()?;
+            convert::schedule(bucket.snapshot_schedule.clone())?;
+        }
+        Some(Value::Volume(volume)) => drop(convert::schedule(volume.snapshot_schedule.clone())?),
         _ => {}
     }
     names.into_iter().try_for_each(|name| crate::check_external_name(name.to_owned(), "shared").map(drop))

@@ -153,12 +153,13 @@ const ALLOWED: &[(&str, &str)] = &[
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
-         CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage",
+         CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage GetSnapshotSchedule \
+         StartRestore PlanRestore GetRestore ListRestores CancelRestore",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
     ("rcstKJWwX", "GetSpace GetWorkSummary GetSiteStatus"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
-    ("uorcistFKWw", "ChangeVolumeAcl"),
+    ("uorcistFKWw", "ChangeVolumeAcl SetSnapshotSchedule"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
     ("uorciKWw", "ChangeTenantUser"),

@@ -16,6 +16,10 @@ const TOKEN: &str = "\0\x05alice\x04yarn\0\x01\x02\x03\0";
 /// Returns a sample request for each operation. The samples are valid, except for IDs that only the server can assign.
 pub(super) fn samples() -> Vec<Op> {
     let key = Bytes::from_static(b"cat.jpg");
+    let hourly = om::snapshot_schedule::Tier { interval_ms: 3_600_000, keep: 24 };
+    let hourly = om::SnapshotSchedule { tiers: vec![hourly], is_protected: false };
+    let paths = vec![om::RestorePath { path: key.clone(), to: "old.jpg".into(), ..Default::default() }];
+    let restore = om::StartRestore { bucket: address(), snapshot: "friday".into(), as_of_ms: 0, paths };
     let meta = om::ObjectMeta {
         etag_md5: vec![7; 16].into(),
         etag_parts: 2,
@@ -400,6 +404,14 @@ pub(super) fn samples() -> Vec<Op> {
         Op::ListSnapshots(om::ListSnapshots { bucket: address(), limit: 10, ..Default::default() }),
         Op::ListSnapshottable(om::ListSnapshottable { bucket: address(), start: 0 }),
         Op::DiffSnapshots(om::DiffSnapshots { bucket: address(), from: "friday".into(), ..Default::default() }),
+        Op::SetSnapshotSchedule(om::SetSnapshotSchedule { bucket: address(), schedule: Some(hourly) }),
+        Op::GetSnapshotSchedule(om::GetSnapshotSchedule { bucket: address() }),
+        Op::SetSnapshotSchedule(om::SetSnapshotSchedule { bucket: address(), schedule: None }),
+        Op::PlanRestore(om::PlanRestore { restore: Some(restore.clone()), ..Default::default() }),
+        Op::StartRestore(restore),
+        Op::ListRestores(om::ListRestores { bucket: address(), before: 0 }),
+        Op::GetRestore(om::GetRestore { bucket: address(), id: 1, skipped_start: 0, skipped_limit: 10 }),
+        Op::CancelRestore(om::CancelRestore { bucket: address(), id: 1 }),
         Op::DeleteSnapshot(om::DeleteSnapshot { bucket: address(), name: "friday".into() }),
     ]
 }

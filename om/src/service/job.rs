@@ -99,7 +99,7 @@ fn check_log_target(view: &NamespaceView<'_>, Job { address, rules, .. }: &Job) 
 
 impl<L: Log> AccessService<L> {
     /// Returns an author's current permissions, within the limits of the session in which she set the rules.
-    async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
+    pub(super) async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
         let Author { user, session_policy, .. } = author;
         if author.is_deleted {
             return Err(denied(format!("user `{user}` was deleted")));

@@ -62,6 +62,9 @@ mod read_check;
 mod read_lease;
 mod read_placement;
 mod replication;
+mod restore;
+#[cfg(test)]
+mod restore_test;
 #[cfg(test)]
 mod restriction_test;
 #[cfg(test)]
@@ -170,6 +173,7 @@ impl Context<'_> {
             gateway_authorized: self.gateway_authorized,
             policy_allows: false,
             superuser: self.superuser,
+            ignores_own_modes: false,
             policies: self.policies.clone(),
             direct: self.direct_user().is_some(),
             uses_access_key: self.uses_access_key(),
@@ -313,6 +317,13 @@ impl<L: Log> Om<L> {
             Op::ListSnapshots(request) => self.buckets.list_snapshots(request).boxed(),
             Op::ListSnapshottable(request) => self.buckets.list_snapshottable(context, request).boxed(),
             Op::DiffSnapshots(request) => self.buckets.diff_snapshots(context, request).boxed(),
+            Op::SetSnapshotSchedule(request) => self.buckets.set_schedule(context, request).boxed(),
+            Op::GetSnapshotSchedule(request) => self.buckets.get_schedule(request).boxed(),
+            Op::StartRestore(request) => self.buckets.start_restore(context, request).boxed(),
+            Op::PlanRestore(request) => self.buckets.plan_restore(context, request).boxed(),
+            Op::GetRestore(request) => self.buckets.get_restore(context, request).boxed(),
+            Op::ListRestores(request) => self.buckets.list_restores(context, request).boxed(),
+            Op::CancelRestore(request) => self.buckets.cancel_restore(context, request).boxed(),
             Op::GetAcl(request) => self.access.get_acl(request).boxed(),
             Op::ChangeAcl(request) => self.access.change_acl(context, request).boxed(),
             Op::Authorize(request) => self.authorize_only(context, request).boxed(),

@@ -12,6 +12,7 @@ use tokio_util::task::TaskTracker;
 use super::Context;
 use super::prefetch::{Prefetcher, dry_run_stamp};
 use super::read_placement::run_blocking;
+use crate::background::schedule::Missed;
 use crate::blocks::scm_client::Scm;
 use crate::config::Config;
 use crate::core::command::{Command, CommandRequest};
@@ -31,6 +32,7 @@ pub(crate) struct Shared<L> {
     pub fence: Fence,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
+    pub missed_snapshots: Missed,
     pub(super) os_groups: OsGroups,
     pub(super) directories: Arc<DirectoryCache>,
     pub(super) prefetcher: Prefetcher,
@@ -43,6 +45,7 @@ impl<L: Log> Shared<L> {
             fence: Fence::new(scm.clone(), env.clock.boot()),
             metrics: Metrics::new(),
             tasks: TaskTracker::new(),
+            missed_snapshots: Missed::default(),
             os_groups: OsGroups::new(env.clock.clone(), os_groups::from_system),
             directories: Arc::default(),
             prefetcher: Prefetcher::default(),

@@ -1,4 +1,4 @@
-//! Handlers for snapshots of buckets and directories.
+//! Handlers for snapshots of buckets and directories, and for their schedules.
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -7,10 +7,10 @@ use ozone_common::id::DirectoryId;
 use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{BucketService, Context, reply};
+use super::{BucketService, Context, Shared, reply};
 use crate::core::command::Command;
-use crate::core::snapshots::{diff, snapshot, snapshottable};
-use crate::core::{NamespaceView, StrictLevel};
+use crate::core::snapshots::{diff, schedule, snapshot, snapshottable};
+use crate::core::{NamespaceView, StrictLevel, bucket_address};
 use crate::log::Log;
 use crate::prepare::convert;
 
@@ -26,7 +26,45 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// LIMIT: missed snapshots that the status names.
+const MISSED_MAX: usize = 100;
+
+impl<L: Log> Shared<L> {
+    /// Returns a message for each of the first buckets that lack a scheduled snapshot.
+    pub(super) fn missed_snapshot_messages(&self) -> Result<Vec<String>, Error> {
+        let missed = self.missed_snapshots.0.lock();
+        let first = Vec::from_iter(missed.iter().take(MISSED_MAX).map(|(bucket, cause)| (*bucket, cause.clone())));
+        drop(missed);
+        let view = self.log.view();
+        let mut messages = Vec::new();
+        for (bucket, cause) in first {
+            let address = bucket_address(&view, bucket)?;
+            messages.extend(address.map(|address| format!("bucket `{address}` lacks a scheduled snapshot: {cause}")));
+        }
+        Ok(messages)
+    }
+}
+
 impl<L: Log> BucketService<L> {
+    pub(super) async fn set_schedule(
+        &self,
+        context: &Context<'_>,
+        request: om::SetSnapshotSchedule,
+    ) -> Result<Bytes, Error> {
+        let command = Command::SetSchedule(convert::schedule_of(request.bucket)?, convert::schedule(request.schedule)?);
+        self.shared.propose_change(context, command).await
+    }
+
+    pub(super) async fn get_schedule(&self, request: om::GetSnapshotSchedule) -> Result<Bytes, Error> {
+        let of = convert::schedule_of(request.bucket)?;
+        // Only the leader knows the snapshots that it has missed.
+        self.shared.log.require_leader().await?;
+        let now_ms = self.shared.now_ms();
+        let (info, bucket) = self.shared.read_blocking(move |view| schedule::info(view, &of, now_ms)).await?;
+        let missed = bucket.and_then(|bucket| self.shared.missed_snapshots.0.lock().get(&bucket).cloned());
+        Ok(reply(Op::SnapshotSchedule(om::SnapshotScheduleInfo { missed: missed.unwrap_or_default(), ..info })))
+    }
+
     pub(super) async fn create_snapshot(
         &self,
         context: &Context<'_>,

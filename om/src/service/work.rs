@@ -236,7 +236,11 @@ impl<L: Log> WorkService<L> {
                 stopped
             }
         };
-        Ok(om::WorkSummary { stopped_jobs: self.stop_causes(stopped)?, ..self.work_progress().await? })
+        Ok(om::WorkSummary {
+            stopped_jobs: self.stop_causes(stopped)?,
+            missed_snapshots: self.shared.missed_snapshot_messages()?,
+            ..self.work_progress().await?
+        })
     }
 
     pub(super) async fn lease_work(&self, context: &Context<'_>, request: om::LeaseWork) -> Result<Bytes, Error> {

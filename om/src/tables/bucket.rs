@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–43 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–49 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -193,9 +193,32 @@ pub struct BucketRow {
     /// Whether the bucket has no files that predate layout version 4, or the search for the fragmented ones has begun.
     #[prost(bool, tag = "45")]
     pub is_searched_for_fragments: bool,
+    /// The bucket's own snapshot schedule.
+    #[prost(message, optional, tag = "46")]
+    pub snapshot_schedule: Option<ozone_proto::om::v1::SnapshotSchedule>,
+    /// Sequence number of the latest snapshot that the OM will not delete by itself; 0 = none. Absent = `last_snapshot`.
+    #[prost(uint64, optional, tag = "47")]
+    pub last_manual_snapshot: Option<u64>,
+    /// Whether the bucket ever had a restore. Other buckets never read [`super::shared`] or [`super::snapshot_restore`].
+    #[prost(bool, tag = "48")]
+    pub shares_blocks: bool,
+    /// The time at which versioning was last enabled; 0 = with the bucket's creation, or not recorded.
+    #[prost(uint64, tag = "49")]
+    pub versioned_since_ms: u64,
 }
 
 impl BucketRow {
+    /// Returns the sequence number of the latest snapshot that the OM will not delete by itself, or 0.
+    pub fn last_manual(&self) -> u64 {
+        self.last_manual_snapshot.unwrap_or(self.last_snapshot)
+    }
+
+    /// Records the latest snapshot, and the latest manual one.
+    pub fn set_last_snapshots(&mut self, last: u64, manual: u64) {
+        self.last_snapshot = last;
+        self.last_manual_snapshot = (manual != last).then_some(manual);
+    }
+
     /// Returns whether clients cannot see the bucket's hidden versions.
     pub fn conceals_erased(&self) -> bool {
         self.site.is_some_and(|role| role.conceals_erased())

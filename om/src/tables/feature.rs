@@ -56,6 +56,9 @@ pub enum Feature {
     /// `site::SiteRow::pair`, `cluster_pair`, hidden versions, repairs, and the options of rules and remotes that came
     /// with them. Earlier builds would drop them from a changed row.
     SitePairs,
+    /// `schedule`, `snapshot_restore` and `shared`, with their fields in other rows. Earlier builds would free a shared
+    /// block with its first owner.
+    Restores,
 }
 
 impl Feature {
@@ -87,7 +90,8 @@ impl Feature {
             | Self::TrashLinks
             | Self::StreamProcess
             | Self::Fragments
-            | Self::SitePairs => 4,
+            | Self::SitePairs
+            | Self::Restores => 4,
         }
     }
 

@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–55 in use.
+/// A key or directory. Tags 1–29, 32 and 40–58 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -171,6 +171,13 @@ pub struct KeyRow {
     /// The epoch of the primary that made the change of `access_changed_ms`.
     #[prost(uint64, tag = "56")]
     pub access_changed_epoch: u64,
+    /// If a restore wrote the row, the [`KeyRow::etag_generation`] of its source; otherwise 0, as after an append.
+    #[prost(uint64, tag = "57")]
+    pub restored_from: u64,
+    /// Sequence number of the last command in which a user rewrote the data, which the OM cannot verify; 0 = none, or
+    /// not recorded.
+    #[prost(uint64, tag = "58")]
+    pub replaced_by_user: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.
@@ -259,6 +266,13 @@ pub struct Slice {
     /// before the key's generation, or unknown for a part. It decides which [pins](super::pinned) hold the block.
     #[prost(uint64, tag = "7")]
     pub committed: u64,
+}
+
+impl Slice {
+    /// Returns the block's length, given that of the row or part that has the slice.
+    pub const fn length_in(&self, row_length: u64) -> u64 {
+        if self.sealed_length == 0 { row_length } else { self.sealed_length }
+    }
 }
 
 /// The retention and legal hold of a version. Tags 1–3 in use.
@@ -539,7 +553,7 @@ pub fn blocks(slices: &[Slice], length: u64) -> Option<Vec<(BlockId, common::Blo
             let block = common::Block {
                 id: slice.block,
                 epoch: slice.epoch,
-                length: if slice.sealed_length == 0 { length } else { slice.sealed_length },
+                length: slice.length_in(length),
                 crc32c: slice.crc32c,
             };
             BlockId::new(slice.block).map(|id| (id, block))
@@ -623,6 +637,37 @@ impl KeyRow {
         self.generation.max(self.appended)
     }
 
+    /// Returns the generation with which the key's data was first written. A restore keeps it.
+    pub fn etag_generation(&self) -> u64 {
+        if self.restored_from == 0 { self.client_generation() } else { self.restored_from }
+    }
+
+    /// Returns whether two files are known to have the same bytes.
+    pub fn has_same_data(&self, other: &Self) -> bool {
+        (self.etag_generation(), self.replaced_by_user) == (other.etag_generation(), other.replaced_by_user)
+    }
+
+    /// Returns this row with the metadata of `other`, apart from the times, the owner and the directory's visibility.
+    /// How and where the data is stored stays as it is.
+    pub fn with_metadata_of(&self, other: Self) -> Self {
+        let MetaRow { encryption, replication_chosen, .. } = self.meta.clone().unwrap_or_default();
+        let AttributesRow { storage_policy, erasure_coding, replicas, .. } =
+            self.attributes.clone().unwrap_or_default();
+        let attributes =
+            AttributesRow { storage_policy, erasure_coding, replicas, ..other.attributes.unwrap_or_default() };
+        Self {
+            etag_md5: other.etag_md5,
+            // Readers take the number of stored parts from the ETag.
+            etag_parts: if self.upload.is_empty() { other.etag_parts } else { self.etag_parts },
+            checksum: other.checksum,
+            content_type: other.content_type,
+            meta: MetaRow { encryption, replication_chosen, ..other.meta.unwrap_or_default() }.unless_empty(),
+            acl: other.acl,
+            attributes: (attributes != AttributesRow::default()).then_some(attributes),
+            ..self.clone()
+        }
+    }
+
     /// Returns the filesystem attributes in wire form. `full` includes the extended attributes.
     pub fn attributes(&self, full: bool) -> Option<om::Attributes> {
         self.attributes.as_ref().map(|row| row.to_wire(full))
@@ -686,8 +731,8 @@ impl KeyRow {
 
     /// Returns the number of stored bytes that precede the row's slices: those of its parts, or of its inline value.
     pub fn parts_length(&self) -> Result<u64> {
-        let length = |slice: &Slice| if slice.sealed_length == 0 { self.length } else { slice.sealed_length };
-        let rest = self.slices.iter().try_fold(self.length, |rest, slice| rest.checked_sub(length(slice)));
+        let rest =
+            self.slices.iter().try_fold(self.length, |rest, slice| rest.checked_sub(slice.length_in(self.length)));
         rest.ok_or_else(|| super::corrupt(TABLE, "block lengths do not add up to the key's length"))
     }
 

@@ -27,10 +27,13 @@ pub mod part;
 pub mod past;
 pub mod pinned;
 pub mod restore;
+pub mod schedule;
 pub mod secret;
 pub mod setting;
+pub mod shared;
 pub mod site;
 pub mod snapshot;
+pub mod snapshot_restore;
 pub mod statistics;
 pub mod upload;
 pub mod usage;
@@ -88,6 +91,11 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (snapshot::HELD, TableOptions::Queue),
     (snapshot::RETAINED, TableOptions::Queue),
     (snapshot::DELETED, TableOptions::Queue),
+    (schedule::TABLE, TableOptions::Rows),
+    (snapshot_restore::TABLE, TableOptions::Rows),
+    (snapshot_restore::PROGRESS, TableOptions::Rows),
+    (snapshot_restore::SKIPPED, TableOptions::Rows),
+    (shared::TABLE, TableOptions::Rows),
     (open::TABLE, TableOptions::Rows),
     (open::HOLDERS, TableOptions::Rows),
     (grant::TABLE, TableOptions::Rows),

@@ -21,7 +21,7 @@ pub const TABLE: Table = Table("past");
 /// The table of current and former directory locations.
 pub const DIRECTORIES: Table = Table("directory");
 
-/// A key row that was removed but is retained for snapshots. Tags 1–4 in use.
+/// A key row that was removed but is retained for snapshots. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PastRow {
     /// The row as it was before its removal.
@@ -37,6 +37,9 @@ pub struct PastRow {
     /// their blocks.
     #[prost(uint32, tag = "4")]
     pub replaced_slices: u32,
+    /// If the row is a version that was erased, the time of that; otherwise 0, as before layout version 4.
+    #[prost(uint64, tag = "5")]
+    pub erased_ms: u64,
 }
 
 /// The location of a directory during one period of time. Tags 1–2 in use.

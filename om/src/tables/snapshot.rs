@@ -30,7 +30,7 @@ pub const HELD: Table = Table("held");
 /// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// A snapshot. Tags 1–6 in use.
+/// A snapshot. Tags 1–8 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
@@ -51,6 +51,12 @@ pub struct SnapshotRow {
     /// The same bytes after replication.
     #[prost(uint64, optional, tag = "6")]
     pub replicated_bytes: Option<u64>,
+    /// What has created the snapshot. Only a snapshot of a whole bucket can be other than manual.
+    #[prost(enumeration = "ozone_proto::om::v1::SnapshotOrigin", tag = "7")]
+    pub origin: i32,
+    /// Whether only admins may delete or rename the snapshot, whatever the bucket's schedule is.
+    #[prost(bool, tag = "8")]
+    pub is_protected: bool,
 }
 
 /// A snapshot's entry in [`SCOPES`]. Tag 1 in use.
@@ -123,6 +129,11 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// Returns the scope of a whole bucket.
+    pub const fn root(bucket: BucketId) -> Self {
+        Self { bucket, directory: DirectoryId::ROOT }
+    }
+
     /// Returns the scope under which [`SCOPES`] lists all snapshots of a bucket.
     pub const fn all(bucket: BucketId) -> Self {
         Self { bucket, directory: DirectoryId(u64::MAX) }
@@ -171,6 +182,13 @@ impl Scope {
     /// Reads a snapshot's row by name.
     pub fn get(self, view: &dyn Read, name: &str) -> Result<Option<SnapshotRow>> {
         super::get(view, self.table(), &self.key(name))
+    }
+
+    /// Reads the name and the row of this scope's snapshot with this sequence number.
+    pub fn at(self, view: &dyn Read, sequence: u64) -> Result<Option<(String, SnapshotRow)>> {
+        let Some(name) = view.get(NAMES, &name_key(self.bucket, sequence))? else { return Ok(None) };
+        let name = String::from_utf8_lossy(&name).into_owned();
+        Ok(self.get(view, &name)?.filter(|row| row.sequence == sequence).map(|row| (name, row)))
     }
 
     /// Returns whether this scope can have snapshots. A whole bucket always can.

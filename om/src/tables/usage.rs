@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–39 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–40 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -145,6 +145,10 @@ pub struct UsageRow {
     /// The part of [`Self::version_bytes`] that is in those.
     #[prost(uint64, tag = "39")]
     pub hidden_bytes: u64,
+    /// The bytes after replication that the other counters include more than once, because blocks are
+    /// [shared](super::shared).
+    #[prost(uint64, tag = "40")]
+    pub shared_bytes: u64,
 }
 
 impl UsageRow {

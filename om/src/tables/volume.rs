@@ -11,7 +11,7 @@ use super::acl::AclRow;
 /// The table of volumes.
 pub const TABLE: Table = Table("volume");
 
-/// A volume. Tags 1–10 in use.
+/// A volume. Tags 1–11 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeRow {
     /// The user that owns the volume.
@@ -44,6 +44,9 @@ pub struct VolumeRow {
     /// The user that created the volume. Empty before layout version 3.
     #[prost(string, tag = "10")]
     pub creator: String,
+    /// The default snapshot schedule of its buckets.
+    #[prost(message, optional, tag = "11")]
+    pub snapshot_schedule: Option<ozone_proto::om::v1::SnapshotSchedule>,
 }
 
 /// The table of volume usage. Only volumes with a byte quota have a row.

@@ -14,6 +14,7 @@ pub(super) const OM: &[Metric] = &[
     counter("ozone_om_expired_grants_total", "Grants that expired because their writer did not renew them."),
     counter("ozone_om_lifecycle_checks_total", "Keys, versions and uploads that were checked because they were due."),
     gauge("ozone_om_lifecycle_pending_buckets", "Buckets that have expiries or scans to finish; 0 on a follower."),
+    gauge("ozone_om_snapshots_missed", "Buckets that lack a scheduled snapshot; 0 on a follower."),
     gauge(
         "ozone_om_work_keys",
         "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, or have \

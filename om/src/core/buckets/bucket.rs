@@ -13,9 +13,10 @@ use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
 use crate::core::queries::read;
 use crate::core::site::{Site, leftovers, rounds};
+use crate::core::snapshots::schedule;
 use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
-use crate::core::{CoreError, ShardMap, cluster_pair};
+use crate::core::{CoreError, Hint, ShardMap, cluster_pair, restore};
 use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
 use crate::tables::key::AttributesRow;
 use crate::tables::meta::{self, GlobalCounter};
@@ -106,6 +107,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     tx.batch.put(bucket::TABLE, name.clone(), encode(&row));
     tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
     meta::put(&mut tx.batch, GlobalCounter::Buckets, count + 1);
+    tx.hints.extend(volume_row.snapshot_schedule.is_some().then_some(Hint::Schedules(Some(BucketId(row.id)))));
     volume_row.bucket_count += 1;
     volume_row.modified_ms = tx.stamp.now_ms;
     volume::put(tx, volume_name, &volume_row);
@@ -156,6 +158,9 @@ pub(crate) fn update(
     }
     if let Some(versioning) = change.versioning {
         version::check_change(tx.view, &row, versioning)?;
+        if versioning == Versioning::Enabled && row.versioning() != versioning && tx.has(Feature::Restores) {
+            row.versioned_since_ms = tx.stamp.now_ms;
+        }
         row.versioning = versioning as u32;
     }
     row.lock = change.lock.or(row.lock);
@@ -220,6 +225,7 @@ pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
+    schedule::check_change(&tx.caller, row.snapshot_schedule.as_ref(), format_args!("bucket `{address}`"))?;
     // A paired cluster gives every bucket a rule, which must not keep its owner from deleting it.
     let is_shared = cluster_pair::is_shared(tx.view, address, id)?;
     if row.last_snapshot != 0 && !(is_shared && rounds::has_only_own_snapshots(tx.view, id)?) {
@@ -255,6 +261,10 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
     tx.delete_usage(id, DirectoryId::ROOT);
     tables::work::delete_all(tx.view, &mut tx.batch, &row)?;
+    if tx.has(Feature::Restores) {
+        tx.batch.delete(tables::schedule::TABLE, tables::schedule::key(id));
+        restore::forget_all(tx, &row)?;
+    }
     delete_prefixes(tx, &row);
     if row.settings_revision != 0 {
         for kind in job::KINDS {

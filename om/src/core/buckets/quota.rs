@@ -3,7 +3,7 @@
 //! Commands execute one at a time, so concurrent writers cannot exceed a quota together.
 //!
 //! - A bucket's quotas limit its bytes after replication and its names (keys and directories). The bytes include
-//!   noncurrent versions, parts of uploads in progress and data retained by snapshots.
+//!   noncurrent versions, parts of uploads in progress and data retained by snapshots. A shared block counts once.
 //! - A directory's quotas limit the bytes after replication of the keys below it and of the data that snapshots there
 //!   hold, and its names. As in HDFS, the directory itself counts as one name.
 //! - A volume's quotas limit the bytes after replication of all its buckets, and its number of buckets. The table
@@ -48,7 +48,8 @@ fn quota_exceeded(message: String) -> CoreError {
 fn replicated_usage(row: &UsageRow, replication: Replication, conceals_erased: bool) -> u64 {
     let parts = row.upload_bytes(replication);
     let versions = row.version_bytes.saturating_sub(if conceals_erased { row.hidden_bytes } else { 0 });
-    row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(versions).saturating_add(parts)
+    let all = row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(versions).saturating_add(parts);
+    all.saturating_sub(row.shared_bytes)
 }
 
 /// Returns [`replicated_usage`] for a bucket.

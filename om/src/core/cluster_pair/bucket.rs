@@ -11,13 +11,13 @@ use ozone_proto::site::PAIR_USER;
 use super::definition::{self, Kind};
 use super::follow::{parse_acl, record};
 use super::{Received, refusal};
-use crate::core::CoreError;
 use crate::core::buckets::{bucket, job, setting};
 use crate::core::command::{Address, CreateBucket, InlinePolicy, Quota};
 use crate::core::site::Site;
 use crate::core::site::leftovers::{holds_nothing, set_aside};
 use crate::core::site::roles::{self, Scan};
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, Hint};
 use crate::tables::acl::{self, PrefixRow};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
 use crate::tables::cluster_pair::{ClusterRow, SharedRow, shared};
@@ -109,9 +109,11 @@ pub(super) fn put(
         admin_quota_names: quota.admin_names,
         acl: parse_acl(&new.acl)?,
         prefix_acl_count: new.prefixes.len() as u64,
+        snapshot_schedule: new.snapshot_schedule.clone(),
         tags: new.tags.iter().map(|tag| Pair { name: tag.name.clone(), value: tag.value.clone() }).collect(),
         ..old.clone()
     })?;
+    tx.hints.push(Hint::Schedules(Some(id)));
     bucket::delete_prefixes(tx, &old);
     for prefix in &new.prefixes {
         let row = PrefixRow { owner: prefix.owner.clone(), acl: parse_acl(&prefix.acl)? };

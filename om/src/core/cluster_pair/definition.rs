@@ -109,6 +109,7 @@ fn read_volume(view: &dyn Read, name: &str) -> Result<Option<Value>, CoreError> 
         acl: acl_text(&row.acl),
         owner: row.owner,
         is_tenant: row.tenant,
+        snapshot_schedule: row.snapshot_schedule,
         quota,
     })))
 }
@@ -145,6 +146,7 @@ fn read_bucket(view: &dyn Read, row: BucketRow) -> Result<Value, CoreError> {
         }),
         acl: acl_text(&row.acl),
         prefixes,
+        snapshot_schedule: row.snapshot_schedule,
         tags: row.tags.into_iter().map(|tag| shared_bucket::Tag { name: tag.name, value: tag.value }).collect(),
         settings,
     }))

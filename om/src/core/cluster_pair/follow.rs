@@ -13,11 +13,11 @@ use ozone_proto::site::PAIR_USER;
 
 use super::definition::{self, Kind};
 use super::{Received, bucket, refusal};
-use crate::core::CoreError;
 use crate::core::buckets::{quota, volume as volumes};
 use crate::core::identity::{credentials, policy, tenant};
 use crate::core::site::Site;
 use crate::core::transaction::Tx;
+use crate::core::{CoreError, Hint};
 use crate::tables::acl::AclRow;
 use crate::tables::cluster_pair::{self, ClusterRow, SharedRow, shared};
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
@@ -257,12 +257,14 @@ fn put_volume(tx: &mut Tx<'_>, name: &VolumeName, new: om::SharedVolume) -> Resu
     let row = VolumeRow {
         owner: new.owner,
         tenant: new.is_tenant,
+        snapshot_schedule: new.snapshot_schedule,
         acl: with_pair(parse_acl(&new.acl)?),
         quota_buckets: quota.names,
         admin_quota_bytes: quota.admin_bytes,
         admin_quota_buckets: quota.admin_names,
         ..old.unwrap_or_else(|| volumes::new_row(tx, name, ""))
     };
+    tx.hints.extend(row.snapshot_schedule.is_some().then_some(Hint::Schedules(None)));
     volumes::put(tx, name, &row);
     match quota.bytes {
         0 => tx.batch.delete(volume::USAGE, volume::key(name.as_str())),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ozone_common::name::VolumeName;
 use ozone_common::{Error, ErrorCode};
 
-use super::{AclTarget, Address, BucketChange, Command, CreateBucket, NewSecret, Policies, TokenChange};
+use super::{AclTarget, Address, BucketChange, Command, CreateBucket, NewSecret, Policies, ScheduleOf, TokenChange};
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,6 +28,8 @@ pub struct Caller {
     pub policy_allows: bool,
     /// Whether the user is in `om.superuser_group`, and so passes all checks of POSIX permissions.
     pub superuser: bool,
+    /// Whether the modes of the user's own entries do not restrict the call, which could have changed them first.
+    pub ignores_own_modes: bool,
     /// The check of S3's access rules, unless an S3 gateway has evaluated them.
     pub policies: Policies,
     /// Whether the user connected with the user's own credentials, rather than through a gateway or as an admin with a
@@ -151,9 +153,11 @@ impl Command {
         Some(match self {
             Self::UpdateVolume { volume, .. }
             | Self::DeleteVolume { volume }
+            | Self::SetSchedule(ScheduleOf::Volume(volume), _)
             | Self::ChangeAcl { object: AclTarget::Volume(volume), .. } => Defined::Volume(volume.clone()),
             Self::UpdateBucket { address, change: BucketChange { tags: Some(_), .. }, .. }
             | Self::PutSetting { address, .. }
+            | Self::SetSchedule(ScheduleOf::Bucket(address), _)
             | Self::ChangeAcl { object: AclTarget::Prefix(address, _), .. } => Defined::BucketOrSource(address.clone()),
             Self::CreateBucket(CreateBucket { address, .. })
             | Self::UpdateBucket { address, .. }
@@ -174,6 +178,7 @@ impl Command {
             | Self::UpdateBucket { .. }
             | Self::DeleteBucket { .. }
             | Self::PutSetting { .. }
+            | Self::SetSchedule(..)
             | Self::ChangeAcl { .. }
             | Self::RevokeSecret { .. }
             | Self::PutPolicy { .. }

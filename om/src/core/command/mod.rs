@@ -43,7 +43,9 @@ pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
+pub use super::restore::RestoreCommand;
 pub use super::site::SiteCommand;
+pub use super::snapshots::schedule::ScheduleOf;
 pub use super::work::WorkCommand;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
@@ -483,6 +485,12 @@ pub enum Command {
         /// The new name, without the directory.
         to: String,
     },
+    /// Sets or removes a snapshot schedule.
+    SetSchedule(ScheduleOf, Option<ozone_proto::om::v1::SnapshotSchedule>),
+    /// Takes or deletes a snapshot, if the bucket's schedule needs that.
+    AdvanceSchedule(BucketId),
+    /// Starts, advances or ends a restore.
+    Restore(RestoreCommand),
     /// Frees the rows that only the first snapshot in `deleted_snapshot` retained.
     ReclaimSnapshot {
         /// Maximum number of change journal entries to process.

@@ -1,6 +1,6 @@
 //! Decides which commands may use the reserved disk space when the OM's disk is full.
 
-use super::{Command, SiteCommand, TokenChange};
+use super::{Command, RestoreCommand, SiteCommand, TokenChange};
 
 impl Command {
     /// Returns whether background work needs this command to move blocks, perhaps off the OM's full disk.
@@ -40,6 +40,10 @@ impl Command {
             | Self::RecoverLease { .. }
             | Self::ExpireLeases { .. }
             | Self::DeleteSnapshot { .. }
+            // Only a tick lets snapshots expire.
+            | Self::AdvanceSchedule(_)
+            | Self::SetSchedule(..)
+            | Self::Restore(RestoreCommand::Cancel(..) | RestoreCommand::Fail(..) | RestoreCommand::Expire(..))
             | Self::ReclaimSnapshot { .. }
             | Self::ReclaimDirectory { .. }
             | Self::ReclaimParts { .. } => true,
@@ -81,6 +85,7 @@ impl Command {
             | Self::Rename(_)
             | Self::CreateSnapshot { .. }
             | Self::RenameSnapshot { .. }
+            | Self::Restore(_)
             | Self::SetMeta(_)
             | Self::SetAttributes(_)
             | Self::SetStorage(_)

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::path::{Directory, innermost};
 use crate::core::lifecycle::rules::RuleCache;
+use crate::core::restore::changed::ChangedCache;
 use crate::core::snapshots::gap_cache::Gaps;
 use crate::core::snapshots::moves::MoveCache;
 use crate::tables::key;
@@ -38,7 +39,7 @@ struct CacheState {
 
 /// The directory cache. It also holds the caches of snapshot gaps, lifecycle rules and renames, for the same views.
 #[derive(Default)]
-pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache, MoveCache);
+pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache, MoveCache, ChangedCache);
 
 impl std::fmt::Debug for DirectoryCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -57,6 +58,10 @@ impl DirectoryCache {
 
     pub(crate) fn moves(&self) -> &MoveCache {
         &self.3
+    }
+
+    pub(crate) fn changed_names(&self) -> &ChangedCache {
+        &self.4
     }
 
     /// Prepares the cache for the next command.

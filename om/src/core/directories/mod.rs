@@ -3,7 +3,7 @@
 
 pub(super) mod ancestry;
 pub(super) mod cache;
-mod children;
+pub(super) mod children;
 pub(crate) mod entries;
 pub(super) mod inherit;
 pub(crate) mod inodes;

@@ -296,6 +296,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             row = KeyRow {
                 generation,
                 appended: 0,
+                restored_from: 0,
                 since: 0,
                 length: sync.length,
                 slices,

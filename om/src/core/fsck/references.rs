@@ -17,7 +17,8 @@ use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
     TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, lifecycle, meta, open, part,
-    past, secret, setting, site, snapshot, split_u64, upload, usage, value, version, volume, work,
+    past, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64, upload, usage, value,
+    version, volume, work,
 };
 
 /// How the rows of a table refer to blocks.
@@ -66,6 +67,12 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::HELD, Content::NoBlocks),
     (snapshot::MOVES, Content::NoBlocks),
     (snapshot::RETAINED, Content::NoBlocks),
+    (schedule::TABLE, Content::NoBlocks),
+    (snapshot_restore::TABLE, Content::NoBlocks),
+    (snapshot_restore::PROGRESS, Content::NoBlocks),
+    (snapshot_restore::SKIPPED, Content::NoBlocks),
+    // The owners of a shared block are rows of the first four tables.
+    (shared::TABLE, Content::NoBlocks),
     (part::RUNS, Content::NoBlocks),
     (past::DIRECTORIES, Content::NoBlocks),
     (inode::TABLE, Content::NoBlocks),

@@ -17,6 +17,7 @@ use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
+use crate::tables::shared::{self, SharedRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, SIZE_CLASSES, UsageRow};
@@ -31,7 +32,7 @@ pub(crate) const CORRECTIONS_MAX: usize = if cfg!(test) { 100 } else { 100_000 }
 pub struct Field(usize);
 
 /// Each counter's name, whether it includes the subdirectories, and its place in the row.
-const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 17] = [
+const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 18] = [
     ("keys", true, |row| &mut row.keys),
     ("bytes", true, |row| &mut row.bytes),
     ("replicatedBytes", true, |row| &mut row.replicated_bytes),
@@ -47,6 +48,7 @@ const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 17] = [
     ("versionBytes", false, |row| &mut row.version_bytes),
     ("hiddenVersions", false, |row| &mut row.hidden_versions),
     ("hiddenBytes", false, |row| &mut row.hidden_bytes),
+    ("sharedBytes", false, |row| &mut row.shared_bytes),
     ("events", false, |row| &mut row.events),
     ("smallFiles", false, |row| &mut row.small_files),
 ];
@@ -248,6 +250,9 @@ fn count_other_rows(view: &dyn Read, bucket: BucketId, sum: &mut UsageRow) -> Re
         for part in rows::<PartRow>(view, part::TABLE, &part::prefix(bucket, upload::split(&row_key)?.2))? {
             sum.add_part(row.replication(), part?.1.length);
         }
+    }
+    for entry in rows::<SharedRow>(view, shared::TABLE, &prefix)? {
+        sum.shared_bytes = sum.shared_bytes.saturating_add(entry?.1.bytes);
     }
     sum.events = count_rows(view, event::TABLE, &prefix)?;
     Ok(())

@@ -37,7 +37,7 @@ impl Conditions {
             let message = format!("ETag of key `{key}` matches the If-None-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
-        if self.if_generation != 0 && self.if_generation != row.client_generation() {
+        if ![0, row.client_generation(), row.restored_from].contains(&self.if_generation) {
             let message =
                 format!("key `{key}` has generation {}, expected {}", row.client_generation(), self.if_generation);
             return Err(Error::new(ErrorCode::KeyChanged, message));

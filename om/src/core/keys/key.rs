@@ -88,6 +88,7 @@ impl Tx<'_> {
         let checksums = [(old_row.length, old_checksum), (length, checksum)];
         let mut row = KeyRow {
             appended: self.stamp.sequence,
+            restored_from: 0,
             modified_ms,
             etag_md5: Bytes::new(),
             etag_parts: 0,

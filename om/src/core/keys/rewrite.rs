@@ -69,6 +69,7 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
         meta: tx.with_choice(&bucket, old.meta.clone(), Some(replication)),
         target_replication: if replication == old.replication() { old.target_replication } else { 0 },
         has_fallback,
+        replaced_by_user: if tx.has(Feature::Restores) { tx.stamp.sequence } else { 0 },
         ..with_blocks(tx, id, old, &blocks)?
     };
     let response = response(&bucket, &row);

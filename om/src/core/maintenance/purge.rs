@@ -85,7 +85,7 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreErr
         }
         let part: PartRow = decode(part::TABLE, value)?;
         tx.delay_frees(row.not_before_ms);
-        tx.free_part(&part, replication_of(row.replication));
+        tx.free_part(BucketId(row.bucket), &part, replication_of(row.replication))?;
         tx.batch.delete(part::TABLE, key.clone());
         row.cursor = key;
     }

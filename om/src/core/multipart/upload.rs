@@ -105,7 +105,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
-        tx.free_part(old, block_replication);
+        tx.free_part(bucket, old, block_replication)?;
     }
     let mut row = PartRow {
         length: commit.length,
@@ -191,7 +191,7 @@ pub(in crate::core) fn assemble(
     let numbered = used.iter().map(|(number, part)| (*number, part));
     tx.index_parts((bucket, id), tx.stamp.sequence, PartStart::default(), numbered);
     for (number, row) in &unused {
-        tx.free_part(row, replication);
+        tx.free_part(bucket, row, replication)?;
         tx.batch.delete(part::TABLE, part::key(bucket, id, *number).to_vec());
     }
     tx.delete_upload(&upload::key(bucket, key.as_bytes(), id), upload.initiated_ms);

@@ -113,6 +113,7 @@ impl Permissions<'_> {
         let inode = self.inode(row);
         let is_withheld = self.is_private && !row.has_mode() && wanted != EXECUTE && !inode.is_owned_by(self.caller);
         !is_withheld && inode.allows(self.caller, self.is_outsider, wanted)
+            || self.caller.ignores_own_modes && inode.is_owned_by(self.caller)
     }
 
     fn allows(&self, row: &KeyRow, wanted: u32) -> bool {

@@ -336,6 +336,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         lease: row.lease,
         last_lease: if full { row.last_lease } else { 0 },
         content: row.generation,
+        restored_from: row.restored_from,
         inode: if row.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
     }
 }
@@ -348,6 +349,7 @@ pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -
         key: name,
         length: row.object_length(),
         generation: row.client_generation(),
+        restored_from: row.restored_from,
         modified_ms: row.modified_ms,
         meta: Some(row.object_meta(false)),
         owner: if row.owner.is_empty() { bucket.owner.clone() } else { row.owner },

@@ -17,7 +17,7 @@ use crate::tables::cluster_pair::is_leftovers;
 use crate::tables::{usage, volume};
 
 /// Moves a bucket into that volume. A later owner of its name, or of its owner's or its tenant's, must not get its
-/// data, and its policies must not outlive the bucket.
+/// data, and its policies must not outlive the bucket. Its schedule ends, so that no snapshot expires there.
 pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), CoreError> {
     let volume = VolumeName::new(LEFTOVERS)?;
     if volume::get(tx.view, LEFTOVERS)?.is_some_and(|row| !row.owner.is_empty()) {
@@ -35,7 +35,14 @@ pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), 
     site.save(tx)?;
     bucket::delete_prefixes(tx, &row);
     let row = tx.latest_bucket(id)?.unwrap_or(row);
-    let row = BucketRow { owner: String::new(), acl: Vec::new(), prefix_acl_count: 0, posix_permissions: false, ..row };
+    let row = BucketRow {
+        owner: String::new(),
+        acl: Vec::new(),
+        prefix_acl_count: 0,
+        posix_permissions: false,
+        snapshot_schedule: None,
+        ..row
+    };
     let name: String = format!("{}-{}", from.volume, from.bucket).replace('.', "-").chars().take(40).collect();
     let bucket = BucketName::new(format!("{}-{}", name.trim_end_matches('-'), tx.stamp.sequence))?;
     bucket::rename(tx, &row, &from, &Address { volume, bucket })

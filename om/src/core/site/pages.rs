@@ -8,9 +8,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::acl::Entry;
-use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::id::DirectoryId;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::{Direction, Read, Rows};
 use ozone_proto::om::v1 as om;
 use prost::Message;
 
@@ -19,7 +18,7 @@ use super::rounds::find_snapshot;
 use crate::core::directories::path::find;
 use crate::core::directories::times;
 use crate::core::queries::walk::Walk;
-use crate::core::snapshots::history::{directory_path, row_at};
+use crate::core::snapshots::history::{directory_path, journal, row_at};
 use crate::core::snapshots::moves::{Interval, Moves};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::key::{self, KeyRow};
@@ -30,22 +29,6 @@ use crate::tables::{decode, past, split_u64};
 const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 500 };
 const BYTES_MAX: usize = 512 << 10;
 const EXAMINED_MAX: usize = 16 * ENTRIES_MAX;
-
-/// Returns the journal of the commands after `from` and up to `to`, from the row key `start` if that is bounded.
-pub(super) fn journal<'a>(
-    view: &'a dyn Read,
-    id: BucketId,
-    start: Bound<&[u8]>,
-    from: u64,
-    to: u64,
-) -> ozone_kvstore::Result<Rows<'a>> {
-    let (first, last) = (snapshot::change_key(id, from + 1, 0, 0), snapshot::change_key(id, to, u64::MAX, u32::MAX));
-    let start = match start {
-        Bound::Excluded(cursor) if (&first[..]..&last[..]).contains(&cursor) => start,
-        _ => Bound::Included(&first[..]),
-    };
-    view.scan(snapshot::CHANGES, start, Bound::Included(&last), Direction::Forward)
-}
 
 /// Returns the page of a round that follows `cursor`. To undo the commands up to `undone`, a mirror reads the names
 /// that they changed from a round whose snapshot is its own base.

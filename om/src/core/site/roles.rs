@@ -15,7 +15,7 @@ use ozone_proto::site::PAIR_USER;
 
 use super::{Site, pair, queue, remotes, rounds};
 use crate::core::buckets::setting;
-use crate::core::command::{AclTarget, Address, Caller, Command};
+use crate::core::command::{AclTarget, Address, Caller, Command, RestoreCommand};
 use crate::core::transaction::{Tx, bucket_address};
 use crate::core::{CoreError, cluster_pair};
 use crate::tables::bucket::Versioning;
@@ -55,6 +55,7 @@ impl Writer {
             | C::SyncFile(_)
             | C::ResumeFile { .. }
             | C::SetStorage(_)
+            | C::Restore(RestoreCommand::Start(..) | RestoreCommand::Step(_))
             | C::ConcatFiles(_) => match caller.is_other_site {
                 true => Self::OtherSite,
                 false => Self::Client,

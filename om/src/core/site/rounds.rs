@@ -1,8 +1,6 @@
 //! The rounds of a mirror, on both sides. A round ends when both sites have a snapshot of the same name and contents.
 //! Only then do they delete the previous one, so they always have one in common.
 
-use std::ops::Bound;
-
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
@@ -10,9 +8,10 @@ use ozone_common::time::Utc;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
-use super::{Site, pages, pair, placement, uploads};
+use super::{Site, pair, placement, uploads};
 use crate::core::directories::inodes;
 use crate::core::multipart::upload;
+use crate::core::snapshots::history::has_changes_since;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::Tx;
 use crate::core::work::queue::with_failure;
@@ -27,21 +26,17 @@ pub(crate) const PREFIX: &str = ".mirror-";
 /// The failed attempts after which a round is replaced, because its snapshot would keep a bad file for good.
 const ATTEMPTS_MAX: u32 = 2;
 
-const fn root(bucket: BucketId) -> Scope {
-    Scope { bucket, directory: DirectoryId::ROOT }
-}
-
 pub(super) fn find_snapshot(view: &dyn Read, id: BucketId, name: &str) -> Result<Option<SnapshotRow>, CoreError> {
-    Ok(root(id).get(view, name)?)
+    Ok(Scope::root(id).get(view, name)?)
 }
 
 pub(super) fn own_snapshots(view: &dyn Read, id: BucketId) -> Result<Vec<String>, CoreError> {
-    Ok(snapshot::page(view, root(id), PREFIX, "", 0)?.0.into_iter().map(|(name, _)| name).collect())
+    Ok(snapshot::page(view, Scope::root(id), PREFIX, "", 0)?.0.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Returns whether the bucket has no snapshots but those of its rounds.
 pub(in crate::core) fn has_only_own_snapshots(view: &dyn Read, id: BucketId) -> Result<bool, CoreError> {
-    Ok(snapshot::page(view, root(id), "", "", 0)?.0.iter().all(|(name, _)| name.starts_with(PREFIX)))
+    Ok(snapshot::page(view, Scope::root(id), "", "", 0)?.0.iter().all(|(name, _)| name.starts_with(PREFIX)))
 }
 
 fn is_empty(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
@@ -51,8 +46,7 @@ fn is_empty(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
 /// Returns whether the tree may differ from that of the last round.
 pub(super) fn has_changes(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
     let Some(base) = find_snapshot(view, site.id, &site.state.mirror.base)? else { return Ok(!is_empty(view, site)?) };
-    let mut journal = pages::journal(view, site.id, Bound::Unbounded, base.sequence, u64::MAX)?;
-    Ok(base.root_attributes != site.bucket.root_attributes || journal.next().transpose()?.is_some())
+    has_changes_since(view, &site.bucket, &base)
 }
 
 /// Creates a snapshot, and returns its name. A command can create or delete only one.

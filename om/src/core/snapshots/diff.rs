@@ -42,7 +42,7 @@ const PATHS_MAX: usize = 1024;
 /// LIMIT: changed names in a diff that is requested without a cursor. Each takes about 150 bytes of memory.
 pub(super) const SORTED_NAMES_MAX: usize = if cfg!(test) { 500 } else { 1_000_000 };
 /// The sequence number that stands for the current state.
-const CURRENT: u64 = u64::MAX - 1;
+pub(crate) const CURRENT: u64 = u64::MAX - 1;
 
 /// Returns one page of the differences between two snapshots, or between a snapshot and the current state if `to` is
 /// empty. With `permissions`, fails at the first change under a directory that the caller may not read.
@@ -392,7 +392,7 @@ impl Diff<'_> {
 
 /// Clears the fields whose change is not a modification. They include the place and the class in which the data is
 /// stored, because every change of the data itself also changes `generation` or `appended`.
-fn normalized(row: &KeyRow) -> KeyRow {
+pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
     let mut meta = MetaRow { replication_chosen: 0, ..row.meta.clone().unwrap_or_default() };
     meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
@@ -407,6 +407,7 @@ fn normalized(row: &KeyRow) -> KeyRow {
         target_replication: 0,
         since: 0,
         rewritten: 0,
+        replaced_by_user: 0,
         implicit: false,
         lease: 0,
         last_lease: 0,

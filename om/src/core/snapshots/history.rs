@@ -10,16 +10,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
+use ozone_kvstore::{Direction, Read, Rows};
 
 use super::scan::SnapshotScan;
 use super::skip_pointer;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::bucket;
+use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
-use crate::tables::snapshot::{self, ChangeRow};
+use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::{self, Feature, decode, encode};
 
@@ -190,7 +190,7 @@ impl Tx<'_> {
     pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, removal: Removal) -> Result<(), CoreError> {
         self.end_lease(bucket, row.lease)?;
         let Some(holder) = self.holder(bucket, name, row, removal.removed)? else {
-            self.free_content(bucket, row, removal.not_before_ms);
+            self.free_content(bucket, row, removal.not_before_ms)?;
             return self.remove_directory_location(bucket, row, removal.removed, false);
         };
         let with_directory = removal.removed != 0;
@@ -237,7 +237,7 @@ impl Tx<'_> {
         let snapshot_slice_bound = shortened.slices.len() as u32 + 1;
         let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.snapshot_slice_bound);
         if snapshot < row.since() && (snapshot < row.generation || is_newer_than_snapshots) {
-            self.free_slices(&replaced, row);
+            self.free_slices(bucket, &replaced, row)?;
             return Ok(shortened);
         }
         if !self.has(Feature::ReplacedSlices) {
@@ -245,7 +245,7 @@ impl Tx<'_> {
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }
         let Some(holder) = self.holder(bucket, name, row, 0)? else {
-            self.free_slices(&replaced, row);
+            self.free_slices(bucket, &replaced, row)?;
             return self.supersede(bucket, name, &shortened);
         };
         // The row is preserved even if only its predecessors are visible, because they share its blocks.
@@ -254,6 +254,7 @@ impl Tx<'_> {
             removed: self.stamp.sequence,
             shares_data: true,
             replaced_slices: replaced.len() as u32,
+            erased_ms: 0,
         };
         self.put_past_row(bucket, (name, row.since()), &past, false)?;
         if let Some(owned) = past.owned_data()? {
@@ -295,7 +296,9 @@ impl Tx<'_> {
             preserved.child_count = used.child_count().filter(|_| self.has(Feature::HdfsAttributes));
             self.preserved_directories.insert((bucket, directory));
         }
-        let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0 };
+        let erased_ms =
+            if row.versioned && !shares_data && self.has(Feature::Restores) { self.stamp.now_ms } else { 0 };
+        let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0, erased_ms };
         self.put_past_row(bucket, (name, row.since()), &past, is_hidden)?;
         self.remove_directory_location(bucket, row, removed, true)?;
         Ok(())
@@ -332,7 +335,7 @@ impl Tx<'_> {
         self.batch.delete(past::TABLE, key);
         let Some(row) = &past.row else { return Ok(()) };
         if let Some(owned) = past.owned_data()? {
-            self.free_content(bucket, &owned, 0);
+            self.free_content(bucket, &owned, 0)?;
             // The bucket may have been deleted.
             if bucket::by_id(self.view, bucket)?.is_some() {
                 self.usage(bucket, DirectoryId::ROOT)?.subtract_retained(&owned);
@@ -375,6 +378,32 @@ pub(crate) fn directory_path(
         current = DirectoryId(parent);
     }
     Ok(Some(path))
+}
+
+/// Returns the journal of the commands after `from` and up to `to`, from the row key `start` if that is bounded.
+pub(crate) fn journal<'a>(
+    view: &'a dyn Read,
+    id: BucketId,
+    start: Bound<&[u8]>,
+    from: u64,
+    to: u64,
+) -> ozone_kvstore::Result<Rows<'a>> {
+    let (first, last) = (snapshot::change_key(id, from + 1, 0, 0), snapshot::change_key(id, to, u64::MAX, u32::MAX));
+    let start = match start {
+        Bound::Excluded(cursor) if (&first[..]..&last[..]).contains(&cursor) => start,
+        _ => Bound::Included(&first[..]),
+    };
+    view.scan(snapshot::CHANGES, start, Bound::Included(&last), Direction::Forward)
+}
+
+/// Returns whether a bucket may differ from its snapshot.
+pub(crate) fn has_changes_since(
+    view: &dyn Read,
+    bucket: &BucketRow,
+    snapshot: &SnapshotRow,
+) -> Result<bool, CoreError> {
+    let mut journal = journal(view, BucketId(bucket.id), Bound::Unbounded, snapshot.sequence, u64::MAX)?;
+    Ok(snapshot.root_attributes != bucket.root_attributes || journal.next().transpose()?.is_some())
 }
 
 /// Returns whether the bucket has a snapshot with a sequence number in `[from, to)`.

@@ -56,7 +56,7 @@ pub(crate) fn find(
             if Scope::all(bucket).latest(view, first..first + 1)?.is_none() {
                 break;
             }
-            return Ok(Scope { bucket, directory: DirectoryId::ROOT }.latest(view, lifetime)?.map(Holder::Bucket));
+            return Ok(Scope::root(bucket).latest(view, lifetime)?.map(Holder::Bucket));
         }
         let Some((ancestry, arrived)) = place_at(view, bucket, (name, row.inode()), latest)? else { break };
         for directory in ancestry.ids().filter(|directory| *directory != DirectoryId::ROOT) {
@@ -90,7 +90,12 @@ fn place_at(
         _ => super::history::past_row_at(view, bucket, &name, sequence)?.map(|(row, _)| row),
     };
     let ancestry = Ancestry::at(view, bucket, DirectoryId(split_u64(key::TABLE, &name)?.0), sequence)?;
-    let Some(ancestry) = ancestry.filter(|_| row.is_some_and(|row| row.inode() == inode)) else { return Ok(None) };
+    let is_confirmed = match row {
+        Some(row) => row.inode() == inode,
+        // A row that no snapshot shows is deleted with the blocks that it owns. The index still has all moves.
+        None => Scope::all(bucket).latest(view, sequence..sequence + 1)?.is_some(),
+    };
+    let Some(ancestry) = ancestry.filter(|_| is_confirmed) else { return Ok(None) };
     let directories = ancestry.ids().filter(|directory| *directory != DirectoryId::ROOT);
     let mut arrived = 0;
     for inode in directories.map(ozone_proto::inode::of_directory).chain([inode]) {

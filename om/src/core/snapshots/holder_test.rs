@@ -177,6 +177,16 @@ fn retained_data_counts_toward_the_quota_but_never_prevents_a_delete() {
 }
 
 #[test]
+fn another_directorys_snapshot_retains_no_file_whose_blocks_were_merged() {
+    let mut bucket = crate::core::restore::test_support::Bucket::new(1, Layout::FileSystemOptimized);
+    bucket.steps("mkdir empty, allow empty 0, write logs/log 2, allow logs 0");
+    bucket.steps("snap empty/one, snap logs/one, merge logs/log, snap empty/two, snap logs/two, merge logs/log");
+    bucket.steps("drop logs/one, drop logs/two").settle();
+    bucket.steps("rm logs/log").settle();
+    assert_eq!(invariants::needed_blocks(&bucket.fixture.store).unwrap(), BTreeSet::new());
+}
+
+#[test]
 fn a_file_with_too_many_places_is_retained() {
     for (places, retained) in [(PLACES_MAX, 0), (PLACES_MAX + 1, 1)] {
         let mut test = Test::new(1, LAYOUT);

@@ -17,7 +17,7 @@ use super::history::has_snapshot_between;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
 use crate::tables::past::{self, PastRow};
-use crate::tables::snapshot::{self, ChangeRow, DeletedSnapshotRow};
+use crate::tables::snapshot::{self, ChangeRow, DeletedSnapshotRow, SnapshotRow};
 use crate::tables::{self, corrupt, decode, encode};
 
 /// One step of a search for rows.
@@ -37,6 +37,28 @@ struct Neighbours {
     later: u64,
 }
 
+impl Neighbours {
+    fn of(view: &dyn Read, bucket: BucketId, sequence: u64) -> Result<Self, CoreError> {
+        let later = Some(snapshot::first_after(view, bucket, sequence)?).filter(|later| *later != 0);
+        Ok(Self { earlier: snapshot::latest_before(view, bucket, sequence)?, later: later.unwrap_or(u64::MAX) })
+    }
+}
+
+/// Returns the keys of the rows of `past` that the deletion of a snapshot would examine in its first `limit` steps, and
+/// the number of steps.
+pub(super) fn candidates(
+    view: &dyn Read,
+    bucket: BucketId,
+    &SnapshotRow { sequence, is_indexed, .. }: &SnapshotRow,
+    limit: usize,
+) -> Result<(BTreeSet<Vec<u8>>, usize), CoreError> {
+    let queued = DeletedSnapshotRow { bucket: bucket.get(), sequence, is_indexed, ..Default::default() };
+    let search = if is_indexed { search_index } else { search_journal };
+    let steps = search(view, &queued, Neighbours::of(view, bucket, sequence)?, limit)?;
+    let changes = steps.iter().filter_map(|step| step.change.as_ref()).filter(|(_, change)| change.past_since != 0);
+    Ok((changes.map(|(_, change)| past::key(bucket, &change.name, change.past_since)).collect(), steps.len()))
+}
+
 /// Does at most `limit` steps of the work for the first queued deleted snapshot.
 pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let first = tx.view.scan(snapshot::DELETED, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.next();
@@ -50,9 +72,8 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
         tx.hints.push(Hint::DeletedSnapshots);
         return Ok(empty_response());
     }
-    let earlier = snapshot::latest_before(tx.view, id, queued.sequence)?;
-    let later = Some(snapshot::first_after(tx.view, id, queued.sequence)?).filter(|later| *later != 0);
-    let neighbours = Neighbours { earlier, later: later.unwrap_or(u64::MAX) };
+    let neighbours = Neighbours::of(tx.view, id, queued.sequence)?;
+    let earlier = neighbours.earlier;
     let steps = match earlier != 0 && queued.is_indexed {
         true => search_index(tx.view, &queued, neighbours, limit)?,
         false => search_journal(tx.view, &queued, neighbours, limit)?,

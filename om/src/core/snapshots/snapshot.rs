@@ -14,18 +14,21 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::{KEY_LENGTH_MAX, SNAPSHOT_COUNT_MAX};
 use ozone_common::name::split_snapshot;
+use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
-use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_proto::om::v1::{self as om, SnapshotOrigin, om_response::Op};
 
+use super::exclusive::{self, Exclusive};
 use super::history::{AsOf, directory_path};
+use super::schedule;
 use super::snapshottable::Snapshottable;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::trash;
 use crate::core::site::{roles::Writer, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket};
 use crate::core::versions::version;
-use crate::core::{CoreError, Hint, NamespaceView};
+use crate::core::{CoreError, Hint, NamespaceView, restore};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::{self, GlobalCounter};
@@ -37,7 +40,7 @@ use crate::tables::{Feature, decode, deleted, encode, site};
 /// The path component under which snapshots are read.
 pub(crate) const SNAPSHOT_DIRECTORY: &[u8] = b".snapshot/";
 
-pub(super) fn snapshot_not_found(address: &Address, name: &str) -> CoreError {
+pub(crate) fn snapshot_not_found(address: &Address, name: &str) -> CoreError {
     Error::new(ErrorCode::SnapshotNotFound, format!("bucket `{address}` has no snapshot `{}`", name.escape_debug()))
         .into()
 }
@@ -95,7 +98,7 @@ pub(crate) fn present_row(
 }
 
 /// Returns the path, with a trailing slash, that the directory of `scope` had at `sequence`.
-fn root_at(view: &dyn Read, scope: Scope, sequence: u64) -> Result<Vec<u8>, CoreError> {
+pub(crate) fn root_at(view: &dyn Read, scope: Scope, sequence: u64) -> Result<Vec<u8>, CoreError> {
     let path = directory_path(view, scope.bucket, scope.directory, sequence)?;
     // A read without a consistent view of the store can race with the snapshot's deletion.
     path.ok_or_else(|| Error::new(ErrorCode::KeyNotFound, "the snapshot's directory no longer exists").into())
@@ -135,9 +138,27 @@ fn check_not_mirrored(tx: &Tx<'_>, bucket: &BucketRow, name: &str) -> Result<(),
     Ok(())
 }
 
+/// Keeps all but admins from renaming or deleting the snapshots of an admin's schedule.
+fn check_not_protected(
+    tx: &Tx<'_>,
+    caller: &Caller,
+    bucket: &BucketRow,
+    (name, row): (&str, &SnapshotRow),
+) -> Result<(), CoreError> {
+    if !caller.admin && is_protected(tx.view, bucket, row)? {
+        let text = format!("snapshot `{name}` belongs to an admin's schedule; only an admin may delete or rename it");
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
+    Ok(())
+}
+
+fn is_protected(view: &dyn Read, bucket: &BucketRow, row: &SnapshotRow) -> Result<bool, CoreError> {
+    Ok(row.is_protected || row.origin() == SnapshotOrigin::Schedule && schedule::is_protected(view, bucket)?)
+}
+
 fn snapshot_info(
     view: &dyn Read,
-    (address, scope): (&Address, Scope),
+    (address, bucket, scope): (&Address, &BucketRow, Scope),
     name: &str,
     row: &SnapshotRow,
 ) -> Result<om::SnapshotInfo, CoreError> {
@@ -150,6 +171,10 @@ fn snapshot_info(
         referenced_bytes: row.bytes,
         referenced_replicated_bytes: row.replicated_bytes,
         held_bytes: is_charged.then(|| scope.held_bytes(view, row.sequence)).transpose()?,
+        origin: row.origin,
+        is_protected: is_protected(view, bucket, row)?,
+        freed_bytes: None,
+        frees_more: false,
     })
 }
 
@@ -157,23 +182,11 @@ fn snapshot_info(
 pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
     let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
-    let id = BucketId(row.id);
     let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
     if scope.get(tx.view, name)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{full_name}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
-    }
-    let count = meta::get(tx.view, GlobalCounter::Snapshots)?;
-    if count >= SNAPSHOT_COUNT_MAX {
-        let text = format!("cannot create a snapshot: {count} exist, and the maximum is {SNAPSHOT_COUNT_MAX}");
-        return Err(Error::new(ErrorCode::TooManySnapshots, text).into());
-    }
-    if row.last_snapshot == 0
-        && tx.view.scan_prefix(key::TABLE, &key::key(id, SNAPSHOT_DIRECTORY), Bound::Unbounded)?.next().is_some()
-    {
-        let text = format!("bucket `{address}` has keys under the reserved prefix `.snapshot/`; rename them first");
-        return Err(Error::new(ErrorCode::InvalidPath, text).into());
     }
     if scope.directory != DirectoryId::ROOT && trash::contains(full_name.as_bytes()) {
         let text = "cannot create a snapshot in the trash, because it would prevent emptying the trash";
@@ -183,14 +196,63 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
         let text = "a mirror takes snapshots only of the whole bucket, because its source may delete any directory";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }
+    let new = insert(tx, &mut row, &root, name, SnapshotOrigin::Manual)?;
+    Ok(Op::Snapshot(snapshot_info(tx.view, (address, &row, scope), full_name, &new)?))
+}
+
+/// Creates a snapshot of a whole bucket for a schedule or a restore, and returns its name, which has the time.
+pub(crate) fn create_automatic(
+    tx: &mut Tx<'_>,
+    mut bucket: BucketRow,
+    prefix: &str,
+    origin: SnapshotOrigin,
+) -> Result<String, CoreError> {
+    let root = Snapshottable::root(&bucket);
+    let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(tx.stamp.now_ms);
+    let timed = format!("{prefix}{year}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z");
+    let mut name = timed.clone();
+    // The owner may have taken any name in advance.
+    let mut suffix = tx.stamp.sequence;
+    while root.scope.get(tx.view, &name)?.is_some() {
+        name = format!("{timed}-{suffix}");
+        suffix += 1;
+    }
+    insert(tx, &mut bucket, &root, &name, origin)?;
+    Ok(name)
+}
+
+/// Stores a new snapshot under a free name, and writes the bucket's row.
+fn insert(
+    tx: &mut Tx<'_>,
+    bucket: &mut BucketRow,
+    root: &Snapshottable,
+    name: &str,
+    origin: SnapshotOrigin,
+) -> Result<SnapshotRow, CoreError> {
+    let scope = root.scope;
+    let id = scope.bucket;
+    let count = meta::get(tx.view, GlobalCounter::Snapshots)?;
+    if count >= SNAPSHOT_COUNT_MAX {
+        let text = format!("cannot create a snapshot: {count} exist, and the maximum is {SNAPSHOT_COUNT_MAX}");
+        return Err(Error::new(ErrorCode::TooManySnapshots, text).into());
+    }
+    if bucket.last_snapshot == 0
+        && tx.view.scan_prefix(key::TABLE, &key::key(id, SNAPSHOT_DIRECTORY), Bound::Unbounded)?.next().is_some()
+    {
+        let text =
+            "cannot create a snapshot: the bucket has keys under the reserved prefix `.snapshot/`; rename them first";
+        return Err(Error::new(ErrorCode::InvalidPath, text).into());
+    }
     root.count_snapshot(tx, |usage| usage.snapshots += 1)?;
-    let root_attributes = row.root_attributes.clone().filter(|_| scope.directory == DirectoryId::ROOT);
+    let root_attributes = bucket.root_attributes.clone().filter(|_| scope.directory == DirectoryId::ROOT);
     let is_indexed = tx.has(Feature::SnapshotIndex);
     let mut new = SnapshotRow {
         sequence: tx.stamp.sequence,
         created_ms: tx.stamp.now_ms,
         root_attributes,
         is_indexed,
+        origin: origin.into(),
+        is_protected: origin == SnapshotOrigin::Restore && tx.caller.admin && schedule::is_protected(tx.view, bucket)?,
         ..SnapshotRow::default()
     };
     if is_indexed {
@@ -204,20 +266,57 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
     tx.batch.put(scope.table(), scope.key(name), encode(&new));
     tx.batch.put(snapshot::NAMES, snapshot::name_key(id, new.sequence), Bytes::copy_from_slice(name.as_bytes()));
     meta::put(&mut tx.batch, GlobalCounter::Snapshots, count + 1);
-    row.last_snapshot = new.sequence;
-    tx.put_bucket(&row)?;
-    Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), full_name, &new)?))
+    let manual = if origin == SnapshotOrigin::Manual { new.sequence } else { bucket.last_manual() };
+    bucket.set_last_snapshots(new.sequence, manual);
+    tx.put_bucket(bucket)?;
+    Ok(new)
 }
 
 /// Deletes a snapshot and queues its rows to be reclaimed. The name can be reused immediately.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
-    let mut row = tx.bucket(address)?;
+    let row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
-    let id = BucketId(row.id);
-    let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
-    let SnapshotRow { sequence, is_indexed, .. } =
-        scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
+    let found = root.scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
+    check_not_protected(tx, caller, &row, (full_name, &found))?;
+    if let Some(id) = restore::reader_of(tx.view, &row, found.sequence)? {
+        let text = format!("restore {id} is using snapshot `{full_name}`; wait for its end, or cancel it");
+        return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
+    }
+    remove(tx, row, &root, (name, &found))?;
+    Ok(empty_response())
+}
+
+/// Returns the name and the row of a snapshot that has this origin, unless it was deleted or renamed.
+pub(crate) fn automatic(
+    view: &dyn Read,
+    bucket: BucketId,
+    sequence: u64,
+    origin: SnapshotOrigin,
+) -> Result<Option<(String, SnapshotRow)>, CoreError> {
+    Ok(Scope::root(bucket).at(view, sequence)?.filter(|(_, row)| row.origin() == origin))
+}
+
+/// Deletes the snapshot that [`automatic`] finds, if any. No restore may be using it.
+pub(crate) fn delete_automatic(
+    tx: &mut Tx<'_>,
+    bucket: BucketRow,
+    sequence: u64,
+    origin: SnapshotOrigin,
+) -> Result<(), CoreError> {
+    let Some((name, row)) = automatic(tx.view, BucketId(bucket.id), sequence, origin)? else { return Ok(()) };
+    let root = Snapshottable::root(&bucket);
+    remove(tx, bucket, &root, (&name, &row))
+}
+
+fn remove(
+    tx: &mut Tx<'_>,
+    mut bucket: BucketRow,
+    root: &Snapshottable,
+    (name, &SnapshotRow { sequence, is_indexed, .. }): (&str, &SnapshotRow),
+) -> Result<(), CoreError> {
+    let scope = root.scope;
+    let id = scope.bucket;
     tx.batch.delete(scope.table(), scope.key(name));
     tx.batch.delete(snapshot::NAMES, snapshot::name_key(id, sequence));
     let count = meta::get(tx.view, GlobalCounter::Snapshots)?;
@@ -230,18 +329,35 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
             tx.batch.delete(snapshot::SCOPES, scope.sequence_key(sequence));
         }
     }
-    let queued = DeletedSnapshotRow { bucket: row.id, sequence, is_indexed, ..Default::default() };
+    let queued = DeletedSnapshotRow { bucket: bucket.id, sequence, is_indexed, ..Default::default() };
     tx.batch.put(snapshot::DELETED, deleted::key(tx.stamp.sequence).to_vec(), encode(&queued));
     tx.hints.push(Hint::DeletedSnapshots);
-    tx.snapshot_deleted(&row, sequence)?;
-    if row.last_snapshot == sequence {
-        row.last_snapshot = snapshot::latest_before(tx.view, id, sequence)?;
-        tx.put_bucket(&row)?;
+    tx.snapshot_deleted(&bucket, sequence)?;
+    let (mut last, mut manual) = (bucket.last_snapshot, bucket.last_manual());
+    if last != sequence && manual != sequence {
+        return Ok(());
     }
-    Ok(empty_response())
+    if last == sequence {
+        last = snapshot::latest_before(tx.view, id, sequence)?;
+    }
+    if manual == sequence {
+        manual = manual_before(tx.view, id, sequence)?;
+    }
+    bucket.set_last_snapshots(last, manual);
+    tx.put_bucket(&bucket)
 }
 
-/// Renames a snapshot.
+/// Returns the latest manual snapshot before `sequence`, or 0. The limits of schedules and restores bound the search.
+fn manual_before(view: &dyn Read, bucket: BucketId, mut sequence: u64) -> Result<u64, CoreError> {
+    loop {
+        sequence = snapshot::latest_before(view, bucket, sequence)?;
+        if Scope::root(bucket).at(view, sequence)?.is_none_or(|(_, row)| row.origin() == SnapshotOrigin::Manual) {
+            return Ok(sequence);
+        }
+    }
+}
+
+/// Renames a snapshot, which the OM then no longer deletes by itself. It stays protected if it was.
 pub(crate) fn rename(
     tx: &mut Tx<'_>,
     address: &Address,
@@ -249,25 +365,32 @@ pub(crate) fn rename(
     full_name: &str,
     to: &str,
 ) -> Result<Op, CoreError> {
-    let row = tx.bucket(address)?;
+    let mut row = tx.bucket(address)?;
     let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let id = BucketId(row.id);
     let scope = root.scope;
     check_not_mirrored(tx, &row, full_name)?;
     let found = scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
     check_not_mirrored(tx, &row, to)?;
+    check_not_protected(tx, caller, &row, (full_name, &found))?;
     if name == to {
-        return Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), full_name, &found)?));
+        return Ok(Op::Snapshot(snapshot_info(tx.view, (address, &row, scope), full_name, &found)?));
     }
     if scope.get(tx.view, to)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{to}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
+    let is_protected = is_protected(tx.view, &row, &found)?;
+    let found = SnapshotRow { origin: SnapshotOrigin::Manual.into(), is_protected, ..found };
+    if found.sequence > row.last_manual() {
+        row.set_last_snapshots(row.last_snapshot, found.sequence);
+        tx.put_bucket(&row)?;
+    }
     tx.batch.delete(scope.table(), scope.key(name));
     tx.batch.put(scope.table(), scope.key(to), encode(&found));
     tx.batch.put(snapshot::NAMES, snapshot::name_key(id, found.sequence), Bytes::copy_from_slice(to.as_bytes()));
     let directory = full_name.strip_suffix(name).unwrap_or_default();
-    Ok(Op::Snapshot(snapshot_info(tx.view, (address, scope), &format!("{directory}{to}"), &found)?))
+    Ok(Op::Snapshot(snapshot_info(tx.view, (address, &row, scope), &format!("{directory}{to}"), &found)?))
 }
 
 /// Looks up a snapshot by name.
@@ -276,9 +399,10 @@ pub(crate) fn info(
     address: &Address,
     full_name: &str,
 ) -> Result<om::SnapshotInfo, CoreError> {
-    let (root, name) = Snapshottable::from_snapshot_name(view, &find_bucket(view, address)?, full_name)?;
+    let bucket = find_bucket(view, address)?;
+    let (root, name) = Snapshottable::from_snapshot_name(view, &bucket, full_name)?;
     let row = root.scope.get(view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
-    snapshot_info(view, (address, root.scope), full_name, &row)
+    snapshot_info(view, (address, &bucket, root.scope), full_name, &row)
 }
 
 /// Returns one page of snapshots in name order. They belong to the bucket, or to the directory in the request's prefix.
@@ -287,14 +411,26 @@ pub(crate) fn list(
     address: &Address,
     request: &om::ListSnapshots,
 ) -> Result<om::SnapshotList, CoreError> {
-    let (root, prefix) = Snapshottable::from_snapshot_name(view, &find_bucket(view, address)?, &request.prefix)?;
+    let bucket = find_bucket(view, address)?;
+    let (root, prefix) = Snapshottable::from_snapshot_name(view, &bucket, &request.prefix)?;
     let directory = request.prefix.strip_suffix(prefix).unwrap_or_default();
     let after = request.start_after.strip_prefix(directory).unwrap_or(&request.start_after);
     let (rows, truncated) = page(view, root.scope, prefix, after, request.limit)?;
-    let snapshots = rows
-        .iter()
-        .map(|(name, row)| snapshot_info(view, (address, root.scope), &format!("{directory}{name}"), row))
-        .collect::<Result<_, _>>()?;
+    let mut snapshots = Vec::new();
+    let mut examined = 0;
+    for (name, row) in rows {
+        if examined >= exclusive::EXAMINED_MAX {
+            return Ok(om::SnapshotList { snapshots, truncated: true });
+        }
+        let mut info = snapshot_info(view, (address, &bucket, root.scope), &format!("{directory}{name}"), &row)?;
+        if request.with_freed_bytes {
+            let exclusive = Exclusive::of(view, &bucket, &row)?;
+            info.freed_bytes = Some(exclusive.bytes);
+            info.frees_more = exclusive.examined >= exclusive::EXAMINED_MAX;
+            examined += exclusive.examined;
+        }
+        snapshots.push(info);
+    }
     Ok(om::SnapshotList { snapshots, truncated })
 }
 

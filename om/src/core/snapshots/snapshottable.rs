@@ -42,16 +42,18 @@ pub(crate) struct Snapshottable {
 }
 
 impl Snapshottable {
+    /// Returns the bucket's root.
+    pub fn root(bucket: &BucketRow) -> Self {
+        Self { scope: Scope::root(BucketId(bucket.id)), row: bucket.root(), name: Vec::new(), ancestors: Vec::new() }
+    }
+
     /// Returns the directory at `path` if it is snapshottable. An empty path is the bucket's root.
     pub fn find(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, CoreError> {
-        let (row, EntryLocation { name, ancestors }) = if path.is_empty() {
-            (bucket.root(), EntryLocation::default())
-        } else {
-            match find_file_or_directory(view, bucket, path, None)? {
-                Some(Entry { location, row }) if row.is_subdirectory() => (row, location),
-                _ => return Ok(None),
-            }
-        };
+        if path.is_empty() {
+            return Ok(Some(Self::root(bucket)));
+        }
+        let found = find_file_or_directory(view, bucket, path, None)?.filter(|entry| entry.row.is_subdirectory());
+        let Some(Entry { location: EntryLocation { name, ancestors }, row }) = found else { return Ok(None) };
         let scope = Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.directory) };
         Ok(scope.is_snapshottable(view)?.then_some(Self { scope, row, name, ancestors }))
     }

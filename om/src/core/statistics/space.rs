@@ -42,9 +42,16 @@ pub(crate) fn of_deleted_blocks(view: &dyn Read) -> Result<Space> {
 
 /// Adds the usage of a bucket.
 pub(crate) fn add_bucket(space: &mut Space, row: &BucketRow, used: &UsageRow) {
-    space.live = space.live.saturating_add(used.replicated_bytes);
-    space.versions = space.versions.saturating_add(used.version_bytes);
-    space.snapshots = space.snapshots.saturating_add(used.retained_bytes);
+    // A shared block counts for the owner that is likely to keep it longest.
+    let mut shared = used.shared_bytes;
+    for (sum, bytes) in [
+        (&mut space.snapshots, used.retained_bytes),
+        (&mut space.versions, used.version_bytes),
+        (&mut space.live, used.replicated_bytes),
+    ] {
+        *sum = sum.saturating_add(bytes.saturating_sub(shared));
+        shared = shared.saturating_sub(bytes);
+    }
     space.uploads = space.uploads.saturating_add(used.upload_bytes(row.initial_replication()));
 }
 

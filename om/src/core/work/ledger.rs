@@ -219,8 +219,8 @@ impl Tx<'_> {
 
     /// Has the objects that were skipped for a snapshot evaluated again. `bucket` is its row before the deletion.
     pub fn snapshot_deleted(&mut self, bucket: &BucketRow, sequence: u64) -> Result<(), CoreError> {
-        // A later snapshot of the whole bucket retains all current keys that this one retained.
-        let is_covered = sequence != bucket.last_snapshot
+        // Current keys wait only for manual snapshots, and a later one of the whole bucket retains them all.
+        let is_covered = sequence != bucket.last_manual()
             && bucket.versioning() == Versioning::Off
             && self.usage(BucketId(bucket.id), ozone_common::id::DirectoryId::ROOT)?.snapshots == 0;
         if bucket.has_work && !is_covered {

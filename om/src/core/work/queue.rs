@@ -132,7 +132,9 @@ fn offer_lane(
             Some((_, task)) if task.step == Step::Copy && demand.paused.contains(&task.replication) => {}
             Some((object, task)) if task.step == Step::Copy => {
                 if task.is_smaller(&object) {
-                    let is_held = holds.keep_object(&object) || object.is_in_snapshot(view, bucket)?;
+                    let is_held = holds.keep_object(&object)
+                        || object.is_in_snapshot(view, bucket)?
+                        || object.is_shared(view, bucket)?;
                     let rows = if is_held { &mut offer.held } else { &mut offer.shrinking };
                     rows.insert(id.row.clone());
                 }

@@ -11,15 +11,16 @@ use ozone_proto::om::v1::WorkReason;
 use super::fragments;
 use crate::core::directories::path::path_of;
 use crate::core::lifecycle::due_transition;
+use crate::core::queries::contents::all_blocks;
 use crate::core::snapshots::history::has_snapshot_between;
 use crate::core::snapshots::holder;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::expiry::{Item, ItemRow, Kind};
 use crate::tables::key::{self, KeyRow, MetaRow, Pair};
-use crate::tables::past;
 use crate::tables::version::VersionRow;
 use crate::tables::work::{Amount, StateRow};
+use crate::tables::{past, shared};
 
 /// A current key or a noncurrent version. Directories and delete markers are not objects.
 #[derive(Clone, Debug)]
@@ -120,7 +121,9 @@ impl Object {
             self.own_target(bucket, state).is_some_and(is_safer)
                 || state.copies_retained && self.is_converting(bucket, state)
         };
-        Ok(!(self.removed == 0 && is_forced()) && self.is_in_snapshot(view, bucket)?)
+        // Under a schedule, some snapshot always shows a current key. Its old blocks are freed once those expire.
+        let is_kept_for_good = bucket.last_manual() >= self.row.generation;
+        Ok((self.removed != 0 || is_kept_for_good && !is_forced()) && self.is_in_snapshot(view, bucket)?)
     }
 
     /// Returns whether a snapshot refers to the object's blocks.
@@ -135,6 +138,14 @@ impl Object {
             }
             removed => has_snapshot_between(view, BucketId(bucket.id), self.row.generation, removed),
         }
+    }
+
+    /// Returns whether another row owns the object's first block too, and so probably the others.
+    pub fn is_shared(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+        let id = BucketId(bucket.id);
+        let blocks = if bucket.shares_blocks { all_blocks(view, id, &self.row)? } else { Vec::new() };
+        let Some((_, first)) = blocks.first() else { return Ok(false) };
+        Ok(shared::get(view, id, first.id)?.extra_owners != 0)
     }
 
     /// Applies `change`, which is [`Amount::plus`] or [`Amount::minus`], to the counters that include the object.

@@ -6,11 +6,12 @@ use ozone_iam::Action as A;
 use ozone_proto::om::v1 as om;
 
 use super::Resource::{Cluster, Volume};
-use super::resource::{acl_object, bucket, usage};
+use super::resource::{acl_object, bucket, bucket_or_volume, restored, usage};
 use super::{ITEMS_MAX, NO_LIST};
 use crate::core::buckets::link;
 use crate::core::command::Operation::{Access, Share, Stat};
 use crate::core::permissions::EXECUTE;
+use crate::core::restore::request::PATHS_MAX;
 use crate::prepare::access;
 use crate::prepare::policy::needs::{self, Needs, Scope, Target, snapshot_listing};
 
@@ -129,5 +130,40 @@ declare! { |r|
     ListSnapshottable = "LIST_SNAPSHOTTABLE_DIRECTORIES", SelfCheckedRead, User, bucket(&r.bucket), NO_LIST => {
         s3: needs::bucket(&r.bucket)?.grant(A::ListBucket, snapshot_listing("")),
         native: access::root(&r.bucket, Right::List, Stat),
+    }
+    // The command admits only the owner. A schedule deletes its snapshots.
+    SetSnapshotSchedule = "SET_SNAPSHOT_SCHEDULE", Change, Unrestricted, bucket_or_volume(&r.bucket), NO_LIST => {
+        s3: needs::unless_volume(&r.bucket)?.map(|needs| {
+            needs.veto(A::PutBucketVersioning, Target::Bucket).veto(A::DeleteObjectVersion, needs::key(&Bytes::new()))
+        }),
+        native: access::volume_or(&r.bucket, access::owned_content),
+    }
+    GetSnapshotSchedule = "GET_SNAPSHOT_SCHEDULE", Read, User, bucket_or_volume(&r.bucket), NO_LIST => {
+        s3: needs::unless_volume(&r.bucket)?.map(|needs| needs.grant(A::ListBucket, snapshot_listing(""))),
+        native: access::volume_or(&r.bucket, |bucket| access::root(bucket, Right::Read, Stat)),
+    }
+
+    // A restore checks each of its changes as the requests that have the same effect.
+    StartRestore = "START_RESTORE", Change, User, restored(r), (r.paths.len(), PATHS_MAX, "paths") => {
+        s3: needs::restore(r)?,
+        native: access::root(&r.bucket, Right::List, Stat),
+    }
+    PlanRestore = "PLAN_RESTORE", SelfCheckedRead, User, r.restore.as_ref().map_or(Cluster, restored),
+        (r.restore.as_ref().map_or(0, |it| it.paths.len()), PATHS_MAX, "paths") => {
+        s3: r.restore.as_ref().map(needs::restore).transpose()?,
+        native: r.restore.as_ref().map_or(Ok(Vec::new()), |it| access::root(&it.bucket, Right::List, Stat)),
+    }
+    // The handlers admit the restore's user and the bucket's owner.
+    GetRestore = "GET_RESTORE", Read, User, bucket(&r.bucket), NO_LIST => {
+        s3: None,
+        native: access::reach(&r.bucket),
+    }
+    ListRestores = "LIST_RESTORES", Read, User, bucket(&r.bucket), NO_LIST => {
+        s3: None,
+        native: access::reach(&r.bucket),
+    }
+    CancelRestore = "CANCEL_RESTORE", Change, User, bucket(&r.bucket), NO_LIST => {
+        s3: None,
+        native: access::reach(&r.bucket),
     }
 }

@@ -172,6 +172,7 @@ index! {
         CreateVolume InfoVolume ListVolumes UpdateVolume DeleteVolume CreateBucket InfoBucket ListBuckets UpdateBucket
         SetBucketReplication DeleteBucket PutSetting GetSetting LookupBucket GetUsage GetAcl ChangeAcl CheckAccess
         CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots DiffSnapshots ListSnapshottable
+        SetSnapshotSchedule GetSnapshotSchedule StartRestore PlanRestore GetRestore ListRestores CancelRestore
     }
     keys {
         AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead IssueSegmentKeys CommitKey RewriteKey LookupKey

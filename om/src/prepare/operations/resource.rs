@@ -37,6 +37,21 @@ pub(super) fn bucket(address: &Option<om::BucketAddress>) -> Resource {
     address.as_ref().map_or(Resource::Cluster, |at| Resource::Bucket(at.volume.clone(), at.bucket.clone()))
 }
 
+pub(super) fn bucket_or_volume(address: &Option<om::BucketAddress>) -> Resource {
+    match address {
+        Some(at) if at.bucket.is_empty() => Resource::Volume(at.volume.clone()),
+        _ => bucket(address),
+    }
+}
+
+/// Returns the target of a restore, or its bucket if it has several.
+pub(super) fn restored(request: &om::StartRestore) -> Resource {
+    match &request.paths[..] {
+        [only] if !only.target().is_empty() => key(&request.bucket, only.target()),
+        _ => bucket(&request.bucket),
+    }
+}
+
 pub(super) fn key(address: &Option<om::BucketAddress>, key: &Bytes) -> Resource {
     address.as_ref().map_or(Resource::Cluster, |at| Resource::Key(at.volume.clone(), at.bucket.clone(), key.clone()))
 }

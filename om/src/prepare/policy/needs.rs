@@ -168,6 +168,24 @@ pub fn bucket(address: &Option<om::BucketAddress>) -> Result<Needs, Error> {
     Ok(Needs::new(Scope::Bucket(convert::address(address.clone())?)))
 }
 
+/// Like [`bucket`], for an address that may name only a volume, which has no S3 equivalent.
+pub fn unless_volume(address: &Option<om::BucketAddress>) -> Result<Option<Needs>, Error> {
+    address.as_ref().is_none_or(|address| !address.bucket.is_empty()).then(|| bucket(address)).transpose()
+}
+
+/// Returns the actions that compare the paths of a restore with their past.
+pub fn restore(request: &om::StartRestore) -> Result<Needs, Error> {
+    let whole = [om::RestorePath::default()];
+    let paths = if request.paths.is_empty() { &whole[..] } else { &request.paths };
+    Ok(paths.iter().fold(bucket(&request.bucket)?, |needs, path| {
+        needs.grant(Action::ListBucket, Target::Changes(path.path.clone())).grant_if(
+            !path.to.is_empty(),
+            Action::ListBucket,
+            || Target::Changes(path.to.clone()),
+        )
+    }))
+}
+
 pub fn key(name: &Bytes) -> Target {
     Target::Key(name.clone(), String::new())
 }

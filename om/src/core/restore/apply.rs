@@ -1,0 +1,333 @@
+//! Executes the steps of a restore. A change that is refused is recorded as skipped, and the restore goes on.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::id::DirectoryId;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::Op};
+
+use super::change::{Change, Kind, OPEN, is_unchanged};
+use super::rights::{Checks, Rights};
+use super::sides::{Shape, Side, Sides};
+use super::{Restore, record};
+use crate::core::CoreError;
+use crate::core::command::Rename;
+use crate::core::directories::inherit::NewEntry;
+use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
+use crate::core::directories::tree;
+use crate::core::snapshots::snapshot::check_name;
+use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
+use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::event::EventType;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
+use crate::tables::{encode, version};
+
+/// LIMIT: skipped changes of one restore, after which it fails.
+const SKIPPED_MAX: u64 = if cfg!(test) { 200 } else { 100_000 };
+
+/// One command of a running restore.
+#[derive(Clone, Debug)]
+pub struct Step {
+    pub(super) restore: Arc<Restore>,
+    /// `None` for an admin.
+    pub(super) user: Option<Arc<dyn Rights>>,
+    /// The number of earlier steps. A step with another number does nothing, so none is repeated or left out.
+    pub(super) number: u64,
+    pub(super) change: Option<Change>,
+    pub(super) next: Next,
+}
+
+/// Where a restore continues after a step.
+#[derive(Clone, Debug)]
+pub(super) enum Next {
+    /// The check has these sums, and continues at the position unless it is complete.
+    Checked(Tally, Option<Position>),
+    At(Pass, Position),
+    End,
+}
+
+pub(super) fn step(tx: &mut Tx<'_>, Step { restore, user, number, change, next }: Step) -> Result<Op, CoreError> {
+    let (bucket, id) = (restore.bucket_id(), restore.until);
+    let Some(mut progress) = record::active(tx.view, bucket, id)?.filter(|it| it.steps == number) else {
+        return Ok(empty_response());
+    };
+    // The address leads elsewhere if the bucket was set aside. The next plan has its new one.
+    let row = tx.bucket(&restore.address)?;
+    if row.id != bucket.get() || row.versioning() != restore.bucket.versioning() {
+        return Ok(empty_response());
+    }
+    if let Some(change) = &change {
+        let wire = change.to_wire();
+        let checks =
+            Checks { context: (tx.view, tx.settings, tx.stamp.term), restore: &restore, user: user.as_deref(), change };
+        match attempt(tx, |tx| Applier::new(tx, checks)?.apply()) {
+            Ok(()) => progress.done.add(wire.action(), wire.length),
+            Err(CoreError::Rejected(_)) if wire.action() == RestoreAction::Unspecified => {}
+            Err(CoreError::Rejected(error)) if progress.skipped == SKIPPED_MAX => {
+                let text = format!("more than {SKIPPED_MAX} changes were skipped; the last because {}", error.message);
+                return record::fail(tx, bucket, id, text);
+            }
+            Err(CoreError::Rejected(error)) => {
+                let skipped = om::RestoreChange { cause: error.message, ..wire };
+                tx.batch.put(table::SKIPPED, table::skipped_key(bucket, id, progress.skipped), encode(&skipped));
+                progress.skipped += 1;
+            }
+            Err(stop) => return Err(stop),
+        }
+    }
+    progress.steps += 1;
+    match next {
+        Next::Checked(planned, Some(position)) => (progress.planned, progress.position) = (planned, position),
+        Next::Checked(Tally { counts, .. }, None) => {
+            progress.set_state(RestoreState::Running);
+            progress.set_pass(if counts.renamed == 0 { Pass::Changes } else { Pass::Renames });
+            (progress.planned, progress.position) = (Tally { counts, ..Tally::default() }, Position::default());
+        }
+        Next::At(pass, position) => (progress.pass, progress.position) = (pass.into(), position),
+        Next::End => {
+            let state = if progress.skipped == 0 { RestoreState::Done } else { RestoreState::Incomplete };
+            return record::end(tx, row, id, progress, state).map(|_| empty_response());
+        }
+    }
+    tx.batch.put(table::PROGRESS, table::key(bucket, id), encode(&progress));
+    Ok(empty_response())
+}
+
+/// Runs `change` in a transaction of its own, whose effects are added to `tx` only if it succeeds.
+fn attempt(tx: &mut Tx<'_>, change: impl FnOnce(&mut Tx<'_>) -> Result<(), CoreError>) -> Result<(), CoreError> {
+    let mut inner = Tx::new(tx.settings, tx.view, tx.stamp, tx.caller.clone());
+    (inner.expiry_ms, inner.writer, inner.enforces_quotas) = (tx.expiry_ms, tx.writer, false);
+    change(&mut inner)?;
+    let effects = inner.finish(empty_response())?;
+    tx.batch.extend(effects.rows);
+    tx.hints.extend(effects.hints);
+    Ok(())
+}
+
+fn skipped(cause: &str) -> CoreError {
+    Error::new(ErrorCode::KeyChanged, cause).into()
+}
+
+fn changed() -> CoreError {
+    skipped("it was changed after the restore began")
+}
+
+struct Applier<'a, 't> {
+    tx: &'a mut Tx<'t>,
+    checks: Checks<'a>,
+    restore: &'a Restore,
+    change: &'a Change,
+    /// The bucket as the change treats it, which must not be stored.
+    bucket: BucketRow,
+}
+
+impl<'a, 't> Applier<'a, 't> {
+    fn new(tx: &'a mut Tx<'t>, checks: Checks<'a>) -> Result<Self, CoreError> {
+        let mut bucket = tx.bucket(&checks.restore.address)?;
+        // With versioning suspended, a new version would erase the `null` version.
+        if bucket.versioning() == Versioning::Suspended {
+            bucket.versioning = Versioning::Enabled as u32;
+        }
+        Ok(Self { tx, restore: checks.restore, change: checks.change, checks, bucket })
+    }
+
+    fn key(&self) -> Result<KeyName, CoreError> {
+        Ok(KeyName::new(self.change.path.clone())?)
+    }
+
+    /// Returns the entry that the path has now. In a tree, it is a file or a directory.
+    fn current(&self) -> Result<Option<Entry>, CoreError> {
+        tree::find_file_or_directory(self.tx.view, &self.bucket, &self.change.path, None)
+    }
+
+    /// Returns the path's entry, if it is still `before`.
+    fn unchanged(&self, before: &KeyRow) -> Result<Entry, CoreError> {
+        let entry = self.current()?.filter(|entry| is_unchanged(&entry.row, before)).ok_or_else(changed)?;
+        if entry.row.is_open() { Err(skipped(OPEN)) } else { Ok(entry) }
+    }
+
+    fn apply(mut self) -> Result<(), CoreError> {
+        // A move is checked once its origin's current path is known.
+        if !matches!(self.change.kind, Kind::Move { .. })
+            && let Some(caller) = self.checks.all()?
+        {
+            self.tx.caller = caller;
+        }
+        match &self.change.kind {
+            Kind::Skip { cause, .. } => Err(skipped(cause)),
+            Kind::Move { before, .. } => self.move_back(before),
+            Kind::Put { source, before: None } => self.create(source),
+            Kind::Update { source, before } if self.change.path.is_empty() => self.update_root(&source.row, before),
+            Kind::Update { source, before } if !self.restore.is_versioned() => self.update(source, before),
+            Kind::Put { source, before: Some(before) } | Kind::Update { source, before } => {
+                let entry = self.unchanged(before)?;
+                self.put_file(source, &entry.location, Some(&entry.row))
+            }
+            Kind::Delete { before } => self.delete(before),
+            Kind::Hide { source, before } => self.hide(source, before.as_ref()),
+        }
+    }
+
+    /// Returns the location for a new entry, after creating the directories above it that the restore must create.
+    fn vacant_location(&mut self) -> Result<EntryLocation, CoreError> {
+        let Change { path, parent, .. } = self.change;
+        let (view, id) = (self.tx.view, self.restore.bucket_id());
+        check_name(&self.bucket, path)?;
+        if !self.restore.has_directories() {
+            let marker = if self.restore.is_versioned() { version::latest(view, id, path)? } else { None };
+            if marker.is_some_and(|marker| marker.into_row().generation > self.restore.until) {
+                return Err(changed());
+            }
+            return Ok(EntryLocation { name: path.to_vec(), ancestors: Vec::new() });
+        }
+        let parts = Path::parse(path)?;
+        let mut ancestors = path::resolve_directories(view, &self.bucket, &parts.ancestors, None)?;
+        let missing = &parts.ancestors[ancestors.len()..];
+        let is_file = |part| key::get(view, id, &child_row_name(innermost(&ancestors), part, false));
+        let is_expected = match missing.first() {
+            None => ancestors.last().is_none_or(|directory| parent.accepts(&directory.row)),
+            Some(part) => missing.len() <= parent.missing && is_file(part)?.is_none(),
+        };
+        if !is_expected {
+            return Err(skipped("its directory was not restored, or was changed after the restore began"));
+        }
+        let Some(first) = parent.missing_rows.len().checked_sub(missing.len()) else {
+            return Ok(self.tx.prepare_location(&self.bucket, &self.key()?, true, NewEntry::Object)?.0);
+        };
+        for (part, source) in missing.iter().zip(&parent.missing_rows[first..]) {
+            let location = EntryLocation { name: child_row_name(innermost(&ancestors), part, true), ancestors };
+            let row = KeyRow { implicit: source.implicit, ..self.new_directory(source) };
+            self.tx.create_entry(id, &location, &row)?;
+            ancestors = location.ancestors;
+            ancestors.push(Arc::new(Directory { id: DirectoryId(row.directory), name: location.name, row }));
+        }
+        Ok(EntryLocation { name: child_row_name(innermost(&ancestors), parts.last, parts.is_directory), ancestors })
+    }
+
+    fn new_directory(&mut self, source: &KeyRow) -> KeyRow {
+        let data = KeyRow {
+            generation: self.tx.stamp.sequence,
+            directory: self.tx.next_directory_id().get(),
+            restored_from: source.etag_generation(),
+            ..KeyRow::default()
+        };
+        self.restore.recreated(source.clone(), data, self.tx.stamp.now_ms)
+    }
+
+    fn create(&mut self, source: &Side) -> Result<(), CoreError> {
+        let is_directory = source.row.is_directory();
+        match self.current()? {
+            // A client's new file, or an earlier path of the restore, has brought the same directory back.
+            Some(Entry { row, location }) if is_directory && row.is_directory() => {
+                if self.restore.needs_update(&KeyRow { implicit: false, ..row.clone() }, &source.row) {
+                    return Err(changed());
+                }
+                let id = self.restore.bucket_id();
+                return if source.row.implicit { Ok(()) } else { self.tx.make_explicit(id, &location.name, &row) };
+            }
+            Some(_) => return Err(changed()),
+            None => {}
+        }
+        let location = self.vacant_location()?;
+        if !is_directory {
+            return self.put_file(source, &location, None);
+        }
+        let row = self.new_directory(&source.row);
+        self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
+        match source.row.implicit {
+            true => Ok(()),
+            false => self.tx.enqueue_directory_event(&self.bucket, EventType::Put, &self.key()?, &row),
+        }
+    }
+
+    fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
+        let restore = self.restore;
+        let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
+        if stored.is_open() {
+            return Err(skipped(OPEN));
+        }
+        let data = self.tx.share_data(restore.bucket_id(), &stored)?;
+        let row = restore.recreated(restore.with_owner(self.change.index, stored), data, self.tx.stamp.now_ms);
+        let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
+        let committed = self.tx.put_version(&self.bucket, location, old, row)?;
+        self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)
+    }
+
+    fn update(&mut self, source: &Side, before: &KeyRow) -> Result<(), CoreError> {
+        let id = self.restore.bucket_id();
+        let Entry { location, row } = self.unchanged(before)?;
+        let row = self.tx.supersede(id, &location.name, &row)?;
+        self.tx.put_row(id, &location.name, &self.restore.updated(&row, &source.row))
+    }
+
+    fn update_root(&mut self, source: &KeyRow, before: &KeyRow) -> Result<(), CoreError> {
+        let root = self.bucket.root();
+        if root.attributes != before.attributes {
+            return Err(changed());
+        }
+        let updated = self.restore.updated(&root, source);
+        let bucket = self.tx.bucket(&self.restore.address)?;
+        self.tx.put_bucket(&BucketRow { root_attributes: updated.attributes, ..bucket })
+    }
+
+    fn delete(&mut self, before: &KeyRow) -> Result<(), CoreError> {
+        let id = self.restore.bucket_id();
+        let entry = self.unchanged(before)?;
+        let deleted = match entry.row.directory_id() {
+            None => self.tx.delete_key(&self.bucket, &entry.location, Some(&entry.row))?,
+            Some(directory) if self.tx.usage(id, directory)?.is_empty() => {
+                self.tx.remove_entry(id, &entry)?;
+                om::KeyDeleted::default()
+            }
+            Some(_) => return Err(skipped("it has entries that were added or skipped during the restore")),
+        };
+        // Within the restored path, each directory is deleted or hidden by a step of its own.
+        let policy = if self.change.parent.is_left { EmptyDirectoryPolicy::Remove } else { EmptyDirectoryPolicy::Keep };
+        self.tx.handle_empty_ancestors(id, &entry.location.ancestors, policy)?;
+        match before.implicit {
+            true => Ok(()),
+            false => self.tx.enqueue_deleted_event(&self.bucket, &self.key()?, &deleted, false),
+        }
+    }
+
+    fn hide(&mut self, source: &KeyRow, before: Option<&KeyRow>) -> Result<(), CoreError> {
+        let id = self.restore.bucket_id();
+        let is_own = |row: &KeyRow| match before {
+            Some(before) => row.generation == before.generation,
+            None => row.restored_from == source.etag_generation(),
+        };
+        let found = self.current()?.filter(|entry| entry.row.is_subdirectory() && is_own(&entry.row));
+        let Entry { location, row } = found.ok_or_else(changed)?;
+        if row.implicit {
+            return Ok(());
+        }
+        let used = *self.tx.usage(id, DirectoryId(row.directory))?;
+        if used.is_empty() || used.quota_bytes != 0 || used.quota_names != 0 || used.snapshots != 0 {
+            return Ok(());
+        }
+        let row = KeyRow { implicit: true, ..self.tx.supersede(id, &location.name, &row)? };
+        self.tx.put_row(id, &location.name, &row)
+    }
+
+    fn move_back(&mut self, before: &Side) -> Result<(), CoreError> {
+        let (view, restore) = (self.tx.view, self.restore);
+        let is_same =
+            key::get(view, restore.bucket_id(), &before.name)?.is_some_and(|it| is_unchanged(&it, &before.row));
+        // An earlier step, or a client, may have moved the directories above it.
+        let from = path::path_of(view, &self.bucket, &before.name)?.filter(|from| {
+            let path = restore.row.paths.get(self.change.index);
+            is_same && path.is_some_and(|it| Shape::of(restore, it) != Shape::Key && from.starts_with(&it.path))
+        });
+        let from = Bytes::from(from.ok_or_else(changed)?);
+        if self.current()?.is_some() {
+            return Err(changed());
+        }
+        self.tx.caller = self.checks.rename(from.clone())?;
+        self.vacant_location()?;
+        let rename = Rename::unconditional(restore.address.clone(), KeyName::new(from)?, self.key()?, false);
+        tree::rename(self.tx, &rename).map(drop)
+    }
+}

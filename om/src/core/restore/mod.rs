@@ -1,0 +1,107 @@
+//! Restores keys and directories from a snapshot or from earlier versions, while the bucket is in use.
+//!
+//! ```text
+//!   request ──▶ start ──▶ plan: compare the source with the undo snapshot ──▶ steps: one change per command
+//! ```
+//!
+//! The start takes the *undo snapshot*. Neither side of the comparison can change after that, so a position is all
+//! that a restore needs to resume. A step makes its change only if the path still is as the undo snapshot shows it.
+
+mod apply;
+mod change;
+pub(crate) mod changed;
+mod moves;
+pub(crate) mod plan;
+pub(crate) mod record;
+pub(crate) mod request;
+pub(crate) mod rights;
+mod sides;
+mod tally;
+mod walk;
+
+#[cfg(test)]
+mod model_test;
+#[cfg(test)]
+mod restore_test;
+#[cfg(test)]
+pub(super) mod test_support;
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_proto::om::v1::om_response::Op;
+
+pub(super) use self::record::{forget_all, reader_of};
+use super::CoreError;
+use super::command::Address;
+use super::snapshots::history::AsOf;
+use super::transaction::Tx;
+use crate::tables::bucket::{BucketRow, Layout, Versioning};
+use crate::tables::snapshot::Scope;
+use crate::tables::snapshot_restore::RestoreRow;
+
+/// A command of a restore. A restore's ID is unique in its bucket.
+#[derive(Clone, Debug)]
+pub enum RestoreCommand {
+    /// Takes the undo snapshot, and records the restore.
+    Start(Box<request::Request>),
+    /// Makes at most one change, and records the position after it.
+    Step(Box<apply::Step>),
+    /// Stops a restore for its user.
+    Cancel(Address, u64),
+    /// Stops a restore with an error.
+    Fail(BucketId, u64, String),
+    /// Deletes an ended restore's record and undo snapshot, if their time is over.
+    Expire(BucketId, u64),
+}
+
+pub(super) fn run(tx: &mut Tx<'_>, command: RestoreCommand) -> Result<Op, CoreError> {
+    match command {
+        RestoreCommand::Start(request) => record::start(tx, &request),
+        RestoreCommand::Step(step) => apply::step(tx, *step),
+        RestoreCommand::Cancel(address, id) => record::cancel(tx, &address, id),
+        RestoreCommand::Fail(bucket, id, error) => record::fail(tx, bucket, id, error),
+        RestoreCommand::Expire(bucket, id) => record::expire(tx, bucket, id),
+    }
+}
+
+/// A restore or a dry run, with the two states that it compares.
+#[derive(Debug)]
+struct Restore {
+    address: Address,
+    bucket: BucketRow,
+    row: RestoreRow,
+    /// The undo snapshot, or the current state for a dry run.
+    before: AsOf,
+    /// The last command whose changes the comparison looks for.
+    until: u64,
+}
+
+impl Restore {
+    const fn bucket_id(&self) -> BucketId {
+        BucketId(self.bucket.id)
+    }
+
+    fn has_directories(&self) -> bool {
+        self.bucket.layout() == Layout::FileSystemOptimized
+    }
+
+    fn is_versioned(&self) -> bool {
+        self.bucket.versioning() != Versioning::Off
+    }
+
+    /// Returns the sequence number of the source's snapshot, if it has one.
+    fn snapshot(&self) -> Option<u64> {
+        Some(self.row.snapshot).filter(|sequence| *sequence != 0)
+    }
+
+    const fn scope(&self) -> Scope {
+        Scope { bucket: self.bucket_id(), directory: DirectoryId(self.row.directory) }
+    }
+}
+
+fn lossy(path: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(path)
+}
+
+fn without_slash(path: &[u8]) -> &[u8] {
+    path.strip_suffix(b"/").unwrap_or(path)
+}

@@ -1,0 +1,233 @@
+//! Restores random paths after random changes, under failovers and concurrent writes, and compares the result with
+//! what clients saw at the time of the source.
+
+use std::collections::BTreeMap;
+
+use ozone_common::ErrorCode;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_proto::om::v1::{self as om, RestoreState};
+
+use super::test_support::{Bucket, Contents, from, path};
+use crate::core::command::{BucketChange, Command, Layout, RestoreCommand, Versioning};
+use crate::core::test_support::seeds;
+use crate::tables::{past, shared, snapshot, snapshot_restore, usage};
+
+fn random_path(bucket: &Bucket) -> String {
+    // `a.` sorts between `a` and `a/`.
+    let part = || ["a", "b", "a."][bucket.fixture.random_below(3)];
+    (0..=bucket.fixture.random_below(3)).map(|_| part()).collect::<Vec<_>>().join("/")
+}
+
+/// Returns a path that is likely to exist, without a trailing slash.
+fn known_path(bucket: &Bucket, contents: &Contents) -> String {
+    let known = contents.keys().nth(bucket.fixture.random_below(contents.len())).filter(|path| !path.is_empty());
+    known.map_or_else(|| random_path(bucket), |path| path.trim_end_matches('/').to_owned())
+}
+
+fn change(bucket: &mut Bucket, count: usize, has_snapshots: bool) {
+    for _ in 0..count {
+        let (new, old) = (random_path(bucket), known_path(bucket, &bucket.contents()));
+        let number = bucket.fixture.sequence;
+        let step = match bucket.fixture.random_below(27) {
+            0..=2 => format!("put {new} {number}"),
+            3 => format!("put {new}/"),
+            4..=6 => format!("write {new} {}", 1 + number % 2),
+            7 => format!("append {old} {}", if number % 4 == 0 { 40 } else { 1 }),
+            8 => format!("upload {new}"),
+            9 => format!("convert {old}"),
+            10 => format!("mkdir {new}"),
+            11..=15 => format!("mv {old} {new}"),
+            16 => format!("del {old}"),
+            17 => format!("del {old}/"),
+            18 => format!("rm {old}"),
+            19 => format!("trash {old}"),
+            24 => format!("merge {old}"),
+            25 | 26 => format!("concat {old} {}", known_path(bucket, &bucket.contents())),
+            // Versions alone bring back nothing that was erased or changed in place.
+            _ if !has_snapshots => format!("del {old}"),
+            20 => format!("erase {old}"),
+            21 => format!("tag {old} {number}"),
+            22 => format!("chmod {old} 7{}0", number % 8),
+            _ => format!("chmod / 7{}0", number % 8),
+        };
+        // Many random steps are refused, and change nothing.
+        bucket.step(&step).ok();
+    }
+}
+
+fn is_under(path: &str, top: &str, is_tree: bool) -> bool {
+    match is_tree {
+        true => top.is_empty() || format!("{path}/").starts_with(&format!("{}/", top.trim_end_matches('/'))),
+        false if top.is_empty() || top.ends_with('/') => path.starts_with(top),
+        false => path == top,
+    }
+}
+
+/// Runs a restore to its end. Commands are repeated and lost, and `between` runs now and then.
+fn finish_roughly(bucket: &mut Bucket, id: u64, mut between: impl FnMut(&mut Bucket)) -> om::RestoreStatus {
+    while bucket.status(id).is_active() {
+        let steps = bucket.next_steps(id);
+        let applied = bucket.fixture.sequence;
+        if bucket.fixture.one_in(4) {
+            steps.iter().for_each(|step| drop(bucket.fixture.run_unapplied(Command::Restore(step.clone())).unwrap()));
+            bucket.fixture.fail_over(applied + bucket.fixture.random_below(steps.len()) as u64, false);
+            bucket.fixture.apply(0);
+        }
+        for step in steps {
+            if bucket.fixture.one_in(6) {
+                between(bucket);
+            }
+            if !bucket.fixture.one_in(15) {
+                bucket.run(Command::Restore(step)).unwrap();
+            }
+        }
+    }
+    bucket.status(id)
+}
+
+fn assert_same(actual: &Contents, expected: &Contents, context: &str) {
+    for path in actual.keys().chain(expected.keys()) {
+        assert_eq!(actual.get(path), expected.get(path), "`{path}` in {context}");
+    }
+}
+
+/// Restores one random path, checks the result and undoes it.
+fn restore_once(bucket: &mut Bucket, source: &Contents, request: om::StartRestore, totals: &mut om::RestoreCounts) {
+    let is_tree = bucket.row().layout() == Layout::FileSystemOptimized;
+    let top = if bucket.fixture.one_in(2) { String::new() } else { known_path(bucket, source) };
+    let to = if bucket.fixture.one_in(5) { random_path(bucket) } else { String::new() };
+    let requested = om::RestorePath { to: to.into(), overwrite: true, ..path(&top) };
+    let request = om::StartRestore { paths: vec![requested], ..request };
+    let before = bucket.contents();
+    let (plan, id) = match (bucket.plan(&request), bucket.start(&request)) {
+        (Ok(plan), Ok(id)) => (plan, id),
+        (Err(planned), Err(started)) if planned.code == started => {
+            assert!(matches!(started, ErrorCode::KeyNotFound | ErrorCode::NotADirectory), "{planned}");
+            return;
+        }
+        other => panic!("the dry run and the start disagree: {other:?}"),
+    };
+    let status = finish_roughly(bucket, id, Bucket::settle);
+    let context = format!("{status:?} after {:?}", plan.changes);
+    assert_eq!(
+        (status.state(), status.done, status.planned),
+        (RestoreState::Done, plan.counts, plan.counts),
+        "{context}"
+    );
+    totals.created += status.done.unwrap().created;
+    totals.replaced += status.done.unwrap().replaced;
+    totals.updated += status.done.unwrap().updated;
+    totals.renamed += status.done.unwrap().renamed;
+    totals.deleted += status.done.unwrap().deleted;
+
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let (top, target) = (text(&status.paths[0].path), text(status.paths[0].target()));
+    let mut expected = before.clone();
+    expected.retain(|path, _| !is_under(path, &target, is_tree) || path.is_empty());
+    let restored = source.iter().filter(|(path, _)| is_under(path, &top, is_tree) && (is_tree || !path.is_empty()));
+    expected.extend(restored.map(|(path, seen)| (path.replacen(&top, &target, 1), seen.clone())));
+    // Directories above the target may be created, and their visibility over S3 may change.
+    let without_ancestors = |mut contents: Contents| {
+        contents.retain(|path, _| !(is_tree && path.ends_with('/') && target.starts_with(path) && *path != target));
+        contents
+    };
+    bucket.settle();
+    assert_same(&without_ancestors(bucket.contents()), &without_ancestors(expected), &context);
+    assert_eq!(bucket.plan(&request).unwrap().changes, [], "a second restore has nothing to do after {context}");
+
+    if status.undo_snapshot.is_empty() {
+        assert_eq!(status.done.unwrap().total(), 0);
+    } else if bucket.fixture.one_in(2) {
+        let undone = bucket.restore(&from(&status.undo_snapshot, [path(&target)]));
+        assert_eq!(undone.state(), RestoreState::Done, "{undone:?}");
+        assert_same(
+            &without_ancestors(bucket.contents()),
+            &without_ancestors(before),
+            &format!("the undo of {context}"),
+        );
+    }
+}
+
+/// Restores the whole bucket while a client writes. Her writes stay, and all that is not restored is reported.
+fn restore_beside_writer(bucket: &mut Bucket, source: &Contents, request: &om::StartRestore) -> u64 {
+    let id = bucket.start(request).unwrap();
+    let mut written = BTreeMap::new();
+    let status = finish_roughly(bucket, id, |bucket| {
+        let (path, text) = (known_path(bucket, source), bucket.fixture.sequence.to_string());
+        if bucket.step(&format!("put {path} {text}")).is_ok() {
+            written.insert(bucket.find(&path).unwrap().generation, (path, text));
+        }
+    });
+    bucket.settle();
+    let actual = bucket.contents();
+    let last: BTreeMap<_, _> = written.into_values().collect();
+    for (path, text) in &last {
+        // A file that is written into a directory moves back with it.
+        let has_moved = status.done.unwrap().renamed != 0 && actual.values().any(|seen| seen.text == *text);
+        assert!(has_moved || actual.get(path).is_some_and(|seen| seen.text == *text), "`{path}` is lost: {status:?}");
+    }
+    let reported = Vec::from_iter(status.skipped_changes.iter().map(|it| String::from_utf8(it.path.to_vec()).unwrap()));
+    for (path, seen) in
+        source.iter().filter(|(path, _)| !path.is_empty() && !path.ends_with('/') && !last.contains_key(*path))
+    {
+        let is_written = actual.get(path).is_some_and(|found| last.values().any(|text| *text == found.text));
+        let is_reported = reported.iter().any(|top| is_under(path, top, true));
+        assert!(actual.get(path) == Some(seen) || is_reported || is_written, "`{path}` is not restored: {status:?}");
+    }
+    assert_eq!(status.state() == RestoreState::Done, status.skipped == 0);
+    status.skipped
+}
+
+#[test]
+fn random_restores_bring_back_what_clients_saw() {
+    let (mut totals, mut skipped) = (om::RestoreCounts::default(), 0);
+    for seed in seeds(60) {
+        let layout = if seed % 4 < 2 { Layout::FileSystemOptimized } else { Layout::ObjectStore };
+        let is_versioned = seed % 4 == 3;
+        let mut bucket = Bucket::new(seed, layout);
+        if is_versioned {
+            bucket.update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
+        }
+        let has_snapshots = seed % 8 != 7;
+        let mut sources = Vec::new();
+        for round in 0..4 {
+            let count = 5 + bucket.fixture.random_below(30);
+            change(&mut bucket, count, has_snapshots);
+            let name = format!("s{round}");
+            if has_snapshots {
+                bucket.steps(&format!("snap {name}"));
+            }
+            let by_time = om::StartRestore { as_of_ms: bucket.fixture.now_ms, ..Default::default() };
+            sources.push((bucket.contents(), if has_snapshots && seed % 3 != 0 { from(&name, []) } else { by_time }));
+            let count = bucket.fixture.random_below(25);
+            change(&mut bucket, count, has_snapshots);
+            let (source, request) = sources[bucket.fixture.random_below(sources.len())].clone();
+            match bucket.fixture.one_in(4) {
+                true => skipped += restore_beside_writer(&mut bucket, &source, &request),
+                false => restore_once(&mut bucket, &source, request, &mut totals),
+            }
+        }
+
+        // After all snapshots have expired, only keys and versions have data.
+        let id = BucketId(bucket.row().id);
+        bucket.fixture.now_ms += 8 * 86_400_000;
+        let records =
+            Vec::from_iter(snapshot_restore::all(&bucket.fixture.store, None).unwrap().map(|it| it.unwrap().1));
+        records.into_iter().for_each(|it| drop(bucket.run(Command::Restore(RestoreCommand::Expire(id, it))).unwrap()));
+        (0..4).filter(|_| has_snapshots).for_each(|round| _ = bucket.steps(&format!("drop s{round}")));
+        let contents = bucket.contents();
+        bucket.settle();
+        assert_same(&bucket.contents(), &contents, "the bucket without snapshots");
+        for table in [past::TABLE, snapshot::NAMES, snapshot_restore::TABLE, snapshot_restore::SKIPPED] {
+            assert_eq!(bucket.count(table), 0, "{table:?} of seed {seed}");
+        }
+        if !is_versioned {
+            contents.keys().skip(1).rev().for_each(|path| drop(bucket.step(&format!("del {path}"))));
+            bucket.settle();
+            let used = usage::get(&bucket.fixture.store, id, DirectoryId::ROOT).unwrap();
+            assert_eq!((bucket.count(shared::TABLE), used.shared_bytes, used.replicated_bytes), (0, 0, 0));
+        }
+    }
+    let om::RestoreCounts { created, replaced, updated, renamed, deleted, .. } = totals;
+    assert!([created, replaced, updated, renamed, deleted, skipped].iter().all(|it| *it > 10), "{totals:?} {skipped}");
+}

@@ -1,0 +1,181 @@
+//! Plans a restore page by page, for its steps or for a dry run. Planning only reads.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, RestoreAction};
+use prost::Message;
+
+use super::apply::{Next, Step};
+use super::change::{Change, Kind};
+use super::request::Request;
+use super::rights::{self, Checks, Rights};
+use super::sides::Sides;
+use super::walk::{Event, Walk};
+use super::{Restore, RestoreCommand, changed, record, tally};
+use crate::core::command::Caller;
+use crate::core::queries::list::page_limit;
+use crate::core::{CoreError, NamespaceView, Settings};
+use crate::tables::snapshot_restore::{Pass, Position, Tally};
+
+/// LIMIT: stages that one page goes through. An entry has six.
+const STAGES_MAX: usize = if cfg!(test) { 50 } else { 100_000 };
+/// LIMIT: steps that are planned, and then proposed, together.
+const STEPS_MAX: usize = if cfg!(test) { 4 } else { 256 };
+/// LIMIT: denied changes after which [`admit`] refuses a restore.
+const DENIED_MAX: usize = 10_000;
+
+/// Passes the changes after `start` to `visit`, until that returns false or the page is full. Returns where to continue,
+/// or `None` at the end.
+fn page(
+    sides: Sides<'_>,
+    mut start: Position,
+    mut visit: impl FnMut(&Walk<'_>, Change) -> Result<bool, CoreError>,
+) -> Result<Option<Position>, CoreError> {
+    let mut stages = 0;
+    while let Some(path) = sides.restore.row.paths.get(start.index as usize) {
+        let mut walk = Walk::at(sides, path, &start)?;
+        loop {
+            let wants_more = match walk.step()? {
+                Event::End => break,
+                Event::Nothing => true,
+                Event::Change(change) => visit(&walk, *change)?,
+            };
+            stages += 1;
+            if !wants_more || stages >= STAGES_MAX {
+                return Ok(Some(walk.position()));
+            }
+        }
+        start = Position { index: start.index + 1, ..Position::default() };
+    }
+    Ok(None)
+}
+
+/// Returns the next commands of a restore, which must be applied in this order. There are none if it has ended.
+pub(crate) fn next_steps(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    (bucket, id): (BucketId, u64),
+    user: Option<Arc<dyn Rights>>,
+) -> Result<Vec<RestoreCommand>, CoreError> {
+    let Some((restore, progress)) = record::load_active(view, bucket, id)? else { return Ok(Vec::new()) };
+    let caller = rights::authorize_all(view, settings, &restore, user.as_deref())?;
+    let permissions = rights::listing(view, settings, &caller, (&restore.address, &restore.bucket))?;
+    let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    let pass = progress.pass();
+    let mut planned = progress.planned;
+    let mut steps = Vec::new();
+    let end = page(sides, progress.position, |walk, change| {
+        if pass == Pass::Check {
+            tally::add(sides, &mut planned, &change, walk.ancestors())?;
+        } else if matches!(change.kind, Kind::Move { .. }) == (pass == Pass::Renames) {
+            steps.push((Some(change), Next::At(pass, walk.position())));
+        }
+        Ok(steps.len() < STEPS_MAX)
+    })?;
+    let next = match (end, pass) {
+        (Some(position), Pass::Check) => Next::Checked(planned, Some(position)),
+        (Some(position), _) => Next::At(pass, position),
+        (None, Pass::Check) => match tally::refusal(sides, &planned)? {
+            Some(cause) => return Ok(vec![RestoreCommand::Fail(bucket, id, format!("nothing was restored: {cause}"))]),
+            None => Next::Checked(planned, None),
+        },
+        (None, Pass::Renames) => Next::At(Pass::Changes, Position::default()),
+        (None, Pass::Changes) => Next::End,
+    };
+    steps.push((None, next));
+    let restore = Arc::new(restore);
+    let numbered = (progress.steps..).zip(steps);
+    let step = |(number, (change, next))| Step { restore: restore.clone(), user: user.clone(), number, change, next };
+    Ok(numbered.map(|it| RestoreCommand::Step(Box::new(step(it)))).collect())
+}
+
+/// Refuses a restore if its user may make none of its first changes.
+///
+/// A policy's conditions can depend on each object, so no single action says whether she may write to a path.
+pub(crate) fn admit(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    (caller, user): (&Caller, Option<&dyn Rights>),
+    request: &Request,
+) -> Result<(), CoreError> {
+    if user.is_none() {
+        return Ok(());
+    }
+    let restore = request.resolve(view, settings, caller)?;
+    let caller = rights::in_restore(caller.clone());
+    let permissions = rights::listing(view, settings, &caller, (request.address(), &restore.bucket))?;
+    let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    let (mut denial, mut denied) = (None, 0);
+    page(sides, Position::default(), |_, change| {
+        match (Checks { context: (view, settings, 0), restore: &restore, user, change: &change }).all() {
+            Ok(None) => return Ok(true),
+            Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
+                denial.get_or_insert(error);
+                denied += 1;
+                return Ok(denied < DENIED_MAX);
+            }
+            Ok(Some(_)) | Err(CoreError::Rejected(_)) => denial = None,
+            Err(stop) => return Err(stop),
+        }
+        Ok(false)
+    })?;
+    denial.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// The state of a dry run between two pages. Its client keeps it.
+#[derive(Clone, PartialEq, Message)]
+struct Cursor {
+    #[prost(message, required, tag = "1")]
+    position: Position,
+    #[prost(message, required, tag = "2")]
+    tally: Tally,
+    /// The end of the journal at the first page, so that all pages use the same changed names.
+    #[prost(uint64, tag = "3")]
+    until: u64,
+    #[prost(uint64, tag = "4")]
+    snapshot: u64,
+}
+
+/// Returns one page of the changes that a restore would make now.
+pub(crate) fn dry_run(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    (caller, user): (&Caller, Option<&dyn Rights>),
+    request: &Request,
+    (cursor, limit): (Bytes, u32),
+) -> Result<om::RestorePlan, CoreError> {
+    let restore = request.resolve(view, settings, caller)?;
+    let snapshot = restore.row.snapshot;
+    let invalid = || Error::invalid("invalid cursor: it is not from an earlier page of this dry run");
+    let Cursor { position, mut tally, until, .. } = match cursor.is_empty() {
+        true => Cursor { until: changed::last_change(view, restore.bucket_id(), u64::MAX)?, ..Cursor::default() },
+        false => Cursor::decode(cursor).ok().filter(|cursor| cursor.snapshot == snapshot).ok_or_else(invalid)?,
+    };
+    let (restore, caller) = (Restore { until, ..restore }, &rights::in_restore(caller.clone()));
+    let permissions = rights::listing(view, settings, caller, (request.address(), &restore.bucket))?;
+    let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    let mut changes = Vec::new();
+    let end = page(sides, position, |walk, change| {
+        tally::add(sides, &mut tally, &change, walk.ancestors())?;
+        changes.extend(Some(change.to_wire()).filter(|change| change.action() != RestoreAction::Unspecified));
+        Ok(changes.len() < page_limit(limit))
+    })?;
+    let refusal = match end.is_none().then(|| admit(view, settings, (caller, user), request)) {
+        None => None,
+        Some(Ok(())) => tally::refusal(sides, &tally)?,
+        Some(Err(CoreError::Rejected(error))) => Some(error.message),
+        Some(Err(stop)) => return Err(stop),
+    };
+    Ok(om::RestorePlan {
+        source: Some(restore.row.source.clone()),
+        changes,
+        counts: Some(tally.counts),
+        refusal: refusal.unwrap_or_default(),
+        next: end
+            .map(|position| Cursor { position, tally, until, snapshot }.encode_to_vec().into())
+            .unwrap_or_default(),
+    })
+}

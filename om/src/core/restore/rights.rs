@@ -1,0 +1,214 @@
+//! Limits a restore to its user's permissions: each change is checked as the requests that would have the same effect.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use ozone_common::acl::Right;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, om_request::Op};
+
+use super::Restore;
+use super::change::{Change, Kind};
+use super::sides::Side;
+use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
+use crate::core::identity::acl::owner_of;
+use crate::core::permissions::{self, Extent, Permissions};
+use crate::core::snapshots::history::directory_path;
+use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
+use crate::core::{CoreError, NamespaceView, Settings};
+use crate::tables::bucket::BucketRow;
+use crate::tables::key::KeyRow;
+use crate::tables::version::VersionId;
+
+/// The current permissions of a restore's user.
+pub(crate) trait Rights: Send + Sync + std::fmt::Debug {
+    /// Returns the caller and the required access that `op` would have as a call of hers.
+    fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError>;
+}
+
+/// Returns whether modes and owners do not bind the caller. They do not bind a bucket's owner, who can turn them off.
+pub(super) fn controls(caller: &Caller, bucket: &BucketRow) -> bool {
+    caller.admin || caller.superuser || caller.is(&bucket.owner) && caller.session_policy.is_empty()
+}
+
+/// Returns the caller as a restore checks her. As with `tar`, she can fill her own directory although it is read-only.
+pub(super) fn in_restore(caller: Caller) -> Caller {
+    Caller { ignores_own_modes: true, ..caller }
+}
+
+/// Returns the caller's permissions if they restrict the directories that a restore may read.
+pub(super) fn listing<'a>(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    caller: &'a Caller,
+    (address, bucket): (&Address, &BucketRow),
+) -> Result<Option<Permissions<'a>>, CoreError> {
+    if controls(caller, bucket) {
+        return Ok(None);
+    }
+    let required = RequiredAccess::new(AclTarget::Bucket(address.clone()), Right::List);
+    permissions::check(view, settings, caller, &required.on_path(Bytes::new(), [Operation::Stat]), Extent::Limited)
+}
+
+fn authorize(
+    (view, settings, term): (&NamespaceView<'_>, &Settings, u64),
+    restore: &Restore,
+    user: Option<&dyn Rights>,
+    op: &Op,
+) -> Result<Caller, CoreError> {
+    let Some(user) = user else {
+        return Ok(Caller { user: restore.row.author.user.clone(), admin: true, ..Caller::default() });
+    };
+    let (caller, required) = user.of(view, op)?;
+    let mut caller = in_restore(caller);
+    caller.superuser |= controls(&caller, &restore.bucket);
+    caller.apply_policies(view, term, None)?;
+    required.iter().try_for_each(|it| permissions::check(view, settings, &caller, it, Extent::Limited).map(drop))?;
+    Ok(caller)
+}
+
+/// Checks that the user could still start the restore, and returns her as a caller. `None` is an admin.
+pub(super) fn authorize_all(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    restore: &Restore,
+    user: Option<&dyn Rights>,
+) -> Result<Caller, CoreError> {
+    let start = om::StartRestore {
+        bucket: Some(restore.address.to_wire()),
+        as_of_ms: restore.row.source.versions_as_of_ms,
+        paths: restore.row.paths.clone(),
+        snapshot: String::new(),
+    };
+    authorize((view, settings, 0), restore, user, &Op::StartRestore(start))
+}
+
+/// Checks one change. Each method returns the user as the caller of its last request.
+pub(super) struct Checks<'a> {
+    /// The rows, the settings and the term with which policies are evaluated.
+    pub context: (&'a NamespaceView<'a>, &'a Settings, u64),
+    pub restore: &'a Restore,
+    pub user: Option<&'a dyn Rights>,
+    pub change: &'a Change,
+}
+
+type Checked = Result<Caller, CoreError>;
+
+impl Checks<'_> {
+    /// Checks the change as it was planned. Returns `None` if it needs no permission.
+    pub fn all(&self) -> Result<Option<Caller>, CoreError> {
+        let checked = match &self.change.kind {
+            Kind::Move { from, .. } => self.rename(from.clone()),
+            Kind::Update { source, before } if !self.restore.is_versioned() => {
+                self.read(source).and_then(|()| self.update(before, &self.restore.updated(before, &source.row)))
+            }
+            Kind::Put { source, .. } | Kind::Update { source, .. } => {
+                self.read(source).and_then(|()| self.put(&source.row))
+            }
+            Kind::Delete { .. } => self.delete(),
+            Kind::Hide { before: Some(before), .. } if !before.implicit => self.delete(),
+            Kind::Hide { .. } => return Ok(None),
+            Kind::Skip { cause, .. } => Err(Error::new(ErrorCode::PermissionDenied, cause).into()),
+        };
+        checked.map(Some)
+    }
+
+    fn bucket(&self) -> Option<om::BucketAddress> {
+        Some(self.restore.address.to_wire())
+    }
+
+    fn check(&self, op: &Op) -> Checked {
+        authorize(self.context, self.restore, self.user, op)
+    }
+
+    /// Checks that the user may read a file of the source. The walk has checked the directories.
+    fn read(&self, source: &Side) -> Result<(), CoreError> {
+        let Self { restore, change, .. } = self;
+        let Some(path) = restore.row.paths.get(change.index) else {
+            return Err(Error::internal("no such path").into());
+        };
+        if self.user.is_none() || source.row.is_directory() {
+            return Ok(());
+        }
+        let mut lookup = om::LookupKey { bucket: self.bucket(), ..Default::default() };
+        if source.is_version {
+            lookup.key = source.name.clone();
+            lookup.version = VersionId::of(&source.row).to_string();
+            return self.check(&Op::LookupKey(lookup)).map(drop);
+        }
+        // The snapshot and its directory may have been renamed.
+        let scope = restore.scope();
+        let name = scope.at(self.context.0, restore.row.snapshot)?.map(|(name, _)| name);
+        let found = directory_path(self.context.0, scope.bucket, scope.directory, u64::MAX)?.zip(name);
+        let (directory, name) = found.ok_or_else(|| Error::new(ErrorCode::SnapshotNotFound, "its snapshot is gone"))?;
+        let top = path.path.get(restore.row.directory_length as usize..).unwrap_or_default();
+        let below = change.path.get(path.target().len()..).unwrap_or_default();
+        lookup.key = [&directory[..], SNAPSHOT_DIRECTORY, name.as_bytes(), b"/", top, below].concat().into();
+        self.check(&Op::LookupKey(lookup)).map(drop)
+    }
+
+    /// Checks that the user may create or overwrite the path with `row`.
+    fn put(&self, row: &KeyRow) -> Checked {
+        let (bucket, key) = (self.bucket(), self.change.path.clone());
+        let meta = self.user.map(|_| om::ObjectMeta { lock: None, ..row.object_meta(true) });
+        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, ..Default::default() }))
+    }
+
+    fn delete(&self) -> Checked {
+        let (bucket, key) = (self.bucket(), self.change.path.clone());
+        self.check(&Op::DeleteKey(om::DeleteKey { bucket, key, ..Default::default() }))
+    }
+
+    pub fn rename(&self, from: Bytes) -> Checked {
+        let (bucket, to) = (self.bucket(), self.change.path.clone());
+        self.check(&Op::RenameKey(om::RenameKey { bucket, from, to, ..Default::default() }))
+    }
+
+    /// Checks that the user may change the path's metadata from `old` to `new`.
+    fn update(&self, old: &KeyRow, new: &KeyRow) -> Checked {
+        let (bucket, key) = (self.bucket(), self.change.path.clone());
+        let (was, is) = (old.object_meta(true), new.object_meta(true));
+        let mut ops = Vec::new();
+        if was.tags != is.tags {
+            let tags = is.tags.clone();
+            ops.push(Op::SetTags(om::SetTags { bucket: bucket.clone(), key: key.clone(), tags, ..Default::default() }));
+        }
+        if was.acl != is.acl {
+            let acl = is.acl.clone();
+            ops.push(Op::SetS3Acl(om::SetS3Acl {
+                bucket: bucket.clone(),
+                key: key.clone(),
+                acl,
+                ..Default::default()
+            }));
+        }
+        if old.acl != new.acl {
+            let om::BucketAddress { volume, bucket } = self.restore.address.to_wire();
+            let object = Some(om::AclObject { volume, bucket, key: key.clone(), prefix: false });
+            ops.push(Op::ChangeAcl(om::ChangeAcl { object, ..Default::default() }));
+        }
+        let [from, to] = [old, new].map(|row| row.attributes(true).unwrap_or_default());
+        let names = BTreeSet::from_iter(from.extended.keys().chain(to.extended.keys()));
+        let set = om::SetAttributes {
+            mode: (from.mode != to.mode).then(|| to.mode.unwrap_or(0)),
+            owner: (old.owner != new.owner).then(|| owner_of(new, &self.restore.bucket).to_owned()),
+            group: (from.group != to.group).then(|| to.group.clone()),
+            modified_ms: (old.modified_ms != new.modified_ms).then_some(new.modified_ms),
+            accessed_ms: (from.accessed_ms != to.accessed_ms).then_some(to.accessed_ms),
+            removed: names.into_iter().filter(|it| from.extended.get(*it) != to.extended.get(*it)).cloned().collect(),
+            ..Default::default()
+        };
+        if set != om::SetAttributes::default() {
+            ops.push(Op::SetAttributes(om::SetAttributes { bucket, path: key, ..set }));
+        }
+        // Only a new object can have other headers or user metadata.
+        let has_other_rest = om::ObjectMeta { tags: is.tags.clone(), acl: is.acl.clone(), ..was } != is;
+        let last = ops.pop();
+        ops.iter().try_for_each(|op| self.check(op).map(drop))?;
+        match last {
+            Some(op) if !has_other_rest && old.implicit == new.implicit => self.check(&op),
+            Some(op) => self.check(&op).and_then(|_| self.put(new)),
+            None => self.put(new),
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Reads the two sides of a restore's comparison: its source, and the bucket before the restore.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::id::DirectoryId;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Read, prefix_end};
+use ozone_proto::om::v1::RestorePath;
+
+use super::changed::Names;
+use super::{Restore, lossy, without_slash};
+use crate::core::directories::children;
+use crate::core::directories::path::{Directory, Path, child_row_name, innermost, resolve_directories};
+use crate::core::permissions::Permissions;
+use crate::core::queries::list::scan_from;
+use crate::core::snapshots::history::{AsOf, entries, row_at};
+use crate::core::snapshots::snapshot::root_at;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::snapshot::Scope;
+use crate::tables::usage::{self, UsageRow};
+use crate::tables::{decode, past, version};
+
+/// LIMIT: entries that one read takes from each side.
+const BATCH_MAX: usize = if cfg!(test) { 3 } else { 128 };
+
+/// What a resolved path stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// A file or a directory, in a bucket that has directories.
+    Tree,
+    Key,
+    Prefix,
+}
+
+impl Shape {
+    pub fn of(restore: &Restore, path: &RestorePath) -> Self {
+        match path.is_prefix || path.path.is_empty() || path.path.ends_with(b"/") {
+            _ if restore.has_directories() => Self::Tree,
+            true => Self::Prefix,
+            false => Self::Key,
+        }
+    }
+}
+
+/// An entry on one side.
+#[derive(Clone, Debug)]
+pub(super) struct Side {
+    /// Its name in the table `key`.
+    pub name: Bytes,
+    pub row: KeyRow,
+    /// Whether it is read as a version, and not from a snapshot.
+    pub is_version: bool,
+}
+
+/// The entries that both sides have at one path.
+#[derive(Default)]
+pub(super) struct Pair {
+    /// The last component of the path, or the part of a key that follows the prefix.
+    pub part: Bytes,
+    pub source: Option<Side>,
+    pub before: Option<Side>,
+}
+
+/// What is at one of the restore's paths.
+#[derive(Default)]
+pub(super) struct Top {
+    pub pair: Pair,
+    /// The directories above the source, and those above the target that exist. Both start at the outermost.
+    pub source_ancestors: Vec<Arc<Directory>>,
+    pub ancestors: Vec<Arc<Directory>>,
+    /// The number of directories above the target that do not exist, and the path of the outermost.
+    pub missing: usize,
+    pub first_missing: Option<Vec<u8>>,
+}
+
+/// The beginnings of the names of a directory's entries, or of the keys under a prefix, on each side that has it.
+pub(super) struct Level {
+    pub source: Option<Vec<u8>>,
+    pub before: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Sides<'a> {
+    pub view: &'a NamespaceView<'a>,
+    pub restore: &'a Restore,
+    /// The user's permissions, if they restrict what she may list.
+    pub permissions: Option<&'a Permissions<'a>>,
+}
+
+pub(super) fn directory_prefix(directory: DirectoryId) -> Vec<u8> {
+    child_row_name(directory, b"", false)
+}
+
+impl Sides<'_> {
+    /// Returns the current usage of a directory, or of the bucket.
+    pub fn usage(&self, directory: &KeyRow) -> Result<UsageRow, CoreError> {
+        Ok(usage::get(self.view, self.restore.bucket_id(), DirectoryId(directory.directory))?)
+    }
+
+    /// Checks that the user may list a directory.
+    pub fn require_listable(&self, directory: &KeyRow, path: &[u8]) -> Result<(), CoreError> {
+        let Some(permissions) = self.permissions else { return Ok(()) };
+        permissions.require_readable(directory, path)?;
+        permissions.require_searchable(directory, &lossy(path))
+    }
+
+    /// Returns the entry with a name in the table `key`. In a tree, it is a file or a directory.
+    pub fn entry(&self, name: &[u8], as_of: AsOf) -> Result<Option<Side>, CoreError> {
+        let as_directory = self.restore.has_directories().then(|| [name, b"/"].concat());
+        for name in [name.to_vec()].into_iter().chain(as_directory) {
+            if let Some(row) = row_at(self.view, self.restore.bucket_id(), &name, as_of)? {
+                return Ok(Some(Side { name: name.into(), row, is_version: false }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn source_entry(&self, name: &[u8]) -> Result<Option<Side>, CoreError> {
+        let shown = self.restore.snapshot().map(|snapshot| self.entry(name, Some(snapshot))).transpose()?;
+        self.with_version(name, shown.flatten())
+    }
+
+    /// Replaces what the snapshot shows by the key's version at the restore's time, if that is newer.
+    fn with_version(&self, name: &[u8], shown: Option<Side>) -> Result<Option<Side>, CoreError> {
+        let Restore { row, before, .. } = self.restore;
+        if row.source.versions_as_of_ms == 0 {
+            return Ok(shown);
+        }
+        let id = self.restore.bucket_id();
+        let existed = |version: &KeyRow| {
+            version.age_start_ms() <= row.source.versions_as_of_ms && before.is_none_or(|id| version.generation < id)
+        };
+        let mut found = key::get(self.view, id, name)?.filter(existed).map(version::VersionRow::current);
+        if found.is_none() {
+            let rows = self.view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)?;
+            let mut versions = version::visible(rows);
+            found = versions.find(|it| it.as_ref().map_or(true, |it| it.row.iter().any(existed))).transpose()?;
+        }
+        let generation = |found: &version::VersionRow| found.row.as_ref().map_or(0, |row| row.generation);
+        let shown = match shown {
+            Some(it) if found.as_ref().map_or(0, generation) < it.row.generation && self.was_erased(&it)? => None,
+            shown => shown,
+        };
+        let shown_generation = shown.as_ref().map_or(0, |shown| shown.row.generation);
+        Ok(match found.filter(|found| generation(found) > shown_generation) {
+            None => shown,
+            Some(marker) if marker.is_marker() => None,
+            Some(found) => Some(Side { name: Bytes::copy_from_slice(name), row: found.into_row(), is_version: true }),
+        })
+    }
+
+    /// Returns whether a version that the snapshot shows had been erased by the restore's time.
+    fn was_erased(&self, Side { name, row, .. }: &Side) -> Result<bool, CoreError> {
+        let until_ms = self.restore.row.source.versions_as_of_ms;
+        let rows = past::prefix(self.restore.bucket_id(), name);
+        for entry in self.view.scan_prefix(past::TABLE, &rows, Bound::Unbounded)? {
+            let past: past::PastRow = decode(past::TABLE, entry?.1)?;
+            if past.erased_ms != 0 && past.row.is_some_and(|erased| erased.generation == row.generation) {
+                return Ok(past.erased_ms <= until_ms);
+            }
+        }
+        Ok(false)
+    }
+
+    pub fn pair(&self, level: &Level, part: Bytes) -> Result<Pair, CoreError> {
+        let name = |prefix: &Vec<u8>| [prefix, &part[..]].concat();
+        let source = level.source.as_ref().map(|prefix| self.source_entry(&name(prefix))).transpose()?;
+        let before = level.before.as_ref().map(|prefix| self.entry(&name(prefix), self.restore.before)).transpose()?;
+        Ok(Pair { part, source: source.flatten(), before: before.flatten() })
+    }
+
+    pub fn top(&self, path: &RestorePath) -> Result<Top, CoreError> {
+        let restore = self.restore;
+        let level = match Shape::of(restore, path) {
+            Shape::Prefix => return Ok(Top::default()),
+            Shape::Key => Level { source: Some(path.path.to_vec()), before: Some(path.target().to_vec()) },
+            Shape::Tree => return self.top_of_tree(path),
+        };
+        Ok(Top { pair: self.pair(&level, Bytes::new())?, ..Top::default() })
+    }
+
+    fn top_of_tree(&self, path: &RestorePath) -> Result<Top, CoreError> {
+        let restore = self.restore;
+        // The snapshot's directory may have had another path.
+        let mut source_path = root_at(self.view, restore.scope(), restore.row.snapshot)?;
+        source_path.extend_from_slice(path.path.get(restore.row.directory_length as usize..).unwrap_or_default());
+        let (source, source_ancestors, _) = self.find(&source_path, restore.snapshot(), path)?;
+        let (before, ancestors, missing) = self.find(path.target(), restore.before, path)?;
+        let parts = path.target().split(|byte| *byte == b'/');
+        let first_missing = (missing != 0).then(|| Vec::from_iter(parts.take(ancestors.len() + 1)).join(&b'/'));
+        Ok(Top {
+            pair: Pair { part: Bytes::new(), source, before },
+            source_ancestors,
+            ancestors,
+            missing,
+            first_missing,
+        })
+    }
+
+    /// Returns the entry at `path`, its existing ancestors, and the number of the missing ones.
+    fn find(
+        &self,
+        path: &[u8],
+        as_of: AsOf,
+        requested: &RestorePath,
+    ) -> Result<(Option<Side>, Vec<Arc<Directory>>, usize), CoreError> {
+        let bucket = &self.restore.bucket;
+        let mut root = bucket.root();
+        if let Some(sequence) = as_of
+            && let Some((_, snapshot)) = Scope::root(self.restore.bucket_id()).at(self.view, sequence)?
+        {
+            root.attributes = snapshot.root_attributes;
+        }
+        if path.is_empty() {
+            return Ok((Some(Side { name: Bytes::new(), row: root, is_version: false }), Vec::new(), 0));
+        }
+        let parts = Path::parse(path)?;
+        let ancestors = resolve_directories(self.view, bucket, &parts.ancestors, as_of)?;
+        if let Some(permissions) = self.permissions {
+            let mut rows = [&root].into_iter().chain(ancestors.iter().map(|directory| &directory.row));
+            rows.try_for_each(|row| permissions.require_searchable(row, &lossy(&requested.path)))?;
+        }
+        let missing = parts.ancestors.len() - ancestors.len();
+        let name = child_row_name(innermost(&ancestors), parts.last, false);
+        Ok((if missing == 0 { self.entry(&name, as_of)? } else { None }, ancestors, missing))
+    }
+
+    /// Returns whether a bucket without directories has a key that starts with `prefix`.
+    pub fn has_keys(&self, prefix: &[u8], as_of: AsOf) -> Result<bool, CoreError> {
+        let mut keys = entries(self.view, self.restore.bucket_id(), prefix, Bound::Unbounded, as_of)?;
+        Ok(keys.next().transpose()?.is_some())
+    }
+
+    /// Returns whether the source's snapshot, or a version of any time, has a key that starts with `prefix`.
+    pub fn source_may_have(&self, prefix: &[u8]) -> Result<bool, CoreError> {
+        let restore = self.restore;
+        Ok(restore.snapshot().is_some() && self.has_keys(prefix, restore.snapshot())?
+            || restore.row.source.versions_as_of_ms != 0
+                && (self.has_keys(prefix, None)? || !self.versioned_parts(prefix, None)?.is_empty()))
+    }
+
+    /// Returns the next entries of one side that follow the part `after`.
+    fn list(&self, prefix: &[u8], after: Option<&Bytes>, as_of: AsOf) -> Result<Vec<(Bytes, Side)>, CoreError> {
+        let id = self.restore.bucket_id();
+        let side =
+            |name: Bytes, end: usize, row| (name.slice(prefix.len()..end), Side { name, row, is_version: false });
+        if !self.restore.has_directories() {
+            let after = after.map(|after| [prefix, after].concat());
+            let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let keys = entries(self.view, id, prefix, from, as_of)?.take(BATCH_MAX);
+            return keys.map(|entry| entry.map(|(name, row)| side(name.clone(), name.len(), row))).collect();
+        }
+        let directory = DirectoryId(crate::tables::split_u64(key::TABLE, prefix)?.0);
+        let page = children::page(self.view, (id, directory), after.map_or(&[][..], |it| it), BATCH_MAX, as_of)?;
+        let rows = page.rows.into_iter();
+        rows.map(|(name, row)| Ok(side(name.clone(), without_slash(&name).len(), decode(key::TABLE, row)?))).collect()
+    }
+
+    /// Returns the parts of the next rows in the table `version`. A key with several rows is repeated.
+    fn versioned_parts(&self, prefix: &[u8], after: Option<&Bytes>) -> Result<Vec<Bytes>, CoreError> {
+        let id = self.restore.bucket_id();
+        let start = after.and_then(|after| prefix_end(&past::prefix(id, &[prefix, after].concat())));
+        let from = start.as_deref().map_or(Bound::Unbounded, Bound::Included);
+        let rows = scan_from(self.view, version::TABLE, &past::partial_name_prefix(id, prefix), from)?;
+        rows.take(BATCH_MAX).map(|entry| Ok(past::split(&entry?.0)?.0.slice(prefix.len()..))).collect()
+    }
+
+    /// Returns the next pairs of a level that follow the part `after`. There are none only at its end.
+    pub fn pairs(&self, level: &Level, after: Option<&Bytes>) -> Result<Vec<Pair>, CoreError> {
+        let restore = self.restore;
+        let mut pairs: BTreeMap<Bytes, Pair> = BTreeMap::new();
+        // A full batch says nothing about the names after its last one.
+        let mut ends = Vec::new();
+        if let Some(prefix) = &level.before {
+            let listed = self.list(prefix, after, restore.before)?;
+            ends.extend(listed.get(BATCH_MAX - 1).map(|(part, _)| part.clone()));
+            listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().before = Some(side));
+        }
+        if let Some(prefix) = &level.source {
+            if restore.snapshot().is_some() {
+                let listed = self.list(prefix, after, restore.snapshot())?;
+                ends.extend(listed.get(BATCH_MAX - 1).map(|(part, _)| part.clone()));
+                listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().source = Some(side));
+            }
+            if restore.row.source.versions_as_of_ms != 0 {
+                let current = self.list(prefix, after, None)?.into_iter().map(|(part, _)| part).collect();
+                for parts in [current, self.versioned_parts(prefix, after)?] {
+                    ends.extend(parts.get(BATCH_MAX - 1).cloned());
+                    parts.into_iter().for_each(|part| _ = pairs.entry(part).or_default());
+                }
+            }
+        }
+        let end = ends.into_iter().min();
+        let complete = pairs.into_iter().take_while(|(part, _)| end.as_ref().is_none_or(|end| part <= end));
+        let with_version = |(part, pair): (Bytes, Pair)| {
+            let name = [level.source.as_deref().unwrap_or_default(), &part[..]].concat();
+            Ok(Pair { part, source: self.with_version(&name, pair.source)?, before: pair.before })
+        };
+        complete.map(with_version).collect()
+    }
+
+    /// Like [`Self::pairs`] for a level that is the same on both sides, but reads only the names that have changed.
+    pub fn changed_pairs(&self, level: &Level, after: Option<&Bytes>, names: &Names) -> Result<Vec<Pair>, CoreError> {
+        let prefix = level.source.as_deref().unwrap_or_default();
+        let start = [prefix, after.map_or(&[][..], |after| after)].concat();
+        let from = if after.is_some() { Bound::Excluded(&start[..]) } else { Bound::Included(&start[..]) };
+        let changed = names.range::<[u8], _>((from, Bound::Unbounded)).take_while(|name| name.starts_with(prefix));
+        changed.take(BATCH_MAX).map(|name| self.pair(level, name.slice(prefix.len()..))).collect()
+    }
+
+    /// Reads the source of a change again, because a conversion may have given it other blocks since the plan.
+    pub fn reread(&self, side: &Side) -> Result<KeyRow, CoreError> {
+        let id = self.restore.bucket_id();
+        let generation = side.row.generation;
+        let found = match side.is_version {
+            false => row_at(self.view, id, &side.name, self.restore.snapshot())?,
+            true => match key::get(self.view, id, &side.name)?.filter(|row| row.generation == generation) {
+                Some(current) => Some(current),
+                None => version::get(self.view, id, &side.name, generation)?.and_then(|version| version.row),
+            },
+        };
+        let erased = || Error::new(ErrorCode::VersionNotFound, "its version was erased during the restore").into();
+        found.filter(|row| !row.is_hidden()).ok_or_else(erased)
+    }
+}

@@ -1,0 +1,114 @@
+//! Adds up a restore's changes, and checks the sums against the quotas before anything changes.
+//!
+//! The steps do not enforce quotas, because one may exceed a quota that a later one meets again.
+
+use ozone_common::id::DirectoryId;
+use ozone_common::{Error, ErrorCode};
+
+use super::change::{Change, Kind};
+use super::sides::Sides;
+use crate::core::CoreError;
+use crate::core::buckets::quota::{self, BucketQuota};
+use crate::tables::key::KeyRow;
+use crate::tables::snapshot_restore::{Growth, Tally};
+use crate::tables::usage::{self, UsageRow};
+
+/// LIMIT: directories with a quota whose usage one restore changes.
+const QUOTAS_MAX: usize = 10_000;
+
+impl Growth {
+    fn of(row: &KeyRow) -> Self {
+        Self { names: 1, bytes: row.replicated_bytes().cast_signed() }
+    }
+
+    const fn plus(self, other: Self) -> Self {
+        Self { names: self.names.saturating_add(other.names), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
+    const fn negated(self) -> Self {
+        Self { names: self.names.saturating_neg(), bytes: self.bytes.saturating_neg() }
+    }
+
+    const fn applied_to(self, used: &UsageRow) -> UsageRow {
+        let names = (used.keys + used.directories).saturating_add_signed(self.names);
+        let replicated_bytes = used.replicated_bytes.saturating_add_signed(self.bytes);
+        UsageRow { keys: names, directories: 0, replicated_bytes, ..*used }
+    }
+}
+
+/// Adds a change. It is below the directories `above`, and a move starts below `origin`.
+pub(super) fn add(
+    sides: Sides<'_>,
+    tally: &mut Tally,
+    change: &Change,
+    (above, origin): (Vec<DirectoryId>, Vec<DirectoryId>),
+) -> Result<(), CoreError> {
+    let wire = change.to_wire();
+    if !wire.cause.is_empty() {
+        return Ok(());
+    }
+    tally.counts.add(wire.action(), wire.length);
+    let growth = match &change.kind {
+        Kind::Put { source, before } => {
+            let ancestors = Growth { names: change.parent.missing as i64, bytes: 0 };
+            Growth::of(&source.row).plus(ancestors).plus(before.as_ref().map(Growth::of).unwrap_or_default().negated())
+        }
+        Kind::Delete { before } => Growth::of(before).negated(),
+        Kind::Move { before, .. } if before.row.is_directory() => {
+            let UsageRow { keys, directories, replicated_bytes, .. } = sides.usage(&before.row)?;
+            Growth { names: (keys + directories + 1).cast_signed(), bytes: replicated_bytes.cast_signed() }
+        }
+        Kind::Move { before, .. } => Growth::of(&before.row),
+        Kind::Update { .. } | Kind::Hide { .. } | Kind::Skip { .. } => Growth::default(),
+    };
+    // The undo snapshot keeps the bytes that are replaced, and shared blocks count once. Only inline values are copied.
+    let copied = match &change.kind {
+        Kind::Put { source, .. } => Some(&source.row),
+        Kind::Update { source, .. } => Some(&source.row).filter(|_| sides.restore.is_versioned()),
+        _ => None,
+    };
+    let is_move = matches!(change.kind, Kind::Move { .. });
+    let bytes = copied.filter(|row| row.is_inline()).map_or(0, |row| Growth::of(row).bytes);
+    tally.bucket = tally.bucket.plus(Growth { names: if is_move { 0 } else { growth.names }, bytes });
+
+    let left = origin.into_iter().filter(|_| is_move).map(|directory| (directory, growth.negated()));
+    for (directory, growth) in above.into_iter().map(|directory| (directory, growth)).chain(left) {
+        let used = usage::get(sides.view, sides.restore.bucket_id(), directory)?;
+        if used.quota_bytes != 0 || used.quota_names != 0 {
+            let sum = tally.directories.entry(directory.get()).or_default();
+            *sum = sum.plus(growth);
+        }
+    }
+    if tally.directories.len() > QUOTAS_MAX {
+        let text = format!("more than {QUOTAS_MAX} directories with a quota would change; restore fewer at once");
+        return Err(Error::new(ErrorCode::TooLarge, text).into());
+    }
+    Ok(())
+}
+
+/// Returns why the changes must not be made, if they would exceed a quota.
+pub(super) fn refusal(sides: Sides<'_>, tally: &Tally) -> Result<Option<String>, CoreError> {
+    let Sides { view, restore, permissions } = sides;
+    let id = restore.bucket_id();
+    let check = || {
+        let used = usage::get(view, id, DirectoryId::ROOT)?;
+        let limits = BucketQuota::new(restore.address.volume.as_str(), &restore.bucket);
+        limits.check(view, &used, &tally.bucket.applied_to(&used))?;
+        for (&directory, growth) in tally.directories.iter().take(QUOTAS_MAX) {
+            let used = usage::get(view, id, DirectoryId(directory))?;
+            match quota::check_directory(view, (id, DirectoryId(directory)), &used, &growth.applied_to(&used)) {
+                // The sums of a dry run come from its client, who must not learn the path of any directory from them.
+                Err(CoreError::Rejected(error)) if permissions.is_some() => {
+                    return Err(Error::new(error.code, "a directory would exceed its quota").into());
+                }
+                checked => checked?,
+            }
+        }
+        Ok(())
+    };
+    match check() {
+        Ok(()) => Ok(None),
+        Err(CoreError::Rejected(error)) => Ok(Some(error.message)),
+        Err(stop) => Err(stop),
+    }
+}

@@ -1,0 +1,148 @@
+//! Lets a new key share the blocks of another row, so that a restore copies no data.
+//!
+//! Each row still owns its data and frees it as usual. The table [`shared`] counts a block's additional owners, and
+//! freeing such a block only lowers that count. Part rows and inline values are never shared, but copied.
+
+use std::collections::btree_map::Entry;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::Read;
+
+use super::CoreError;
+use super::freed::birth;
+use super::multipart::index::PartStart;
+use super::transaction::Tx;
+use crate::tables::key::{self, KeyRow, Slice};
+use crate::tables::part::{self, PartRow};
+use crate::tables::shared::{self, SharedRow};
+use crate::tables::upload::UploadId;
+use crate::tables::{corrupt, decode, encode, value};
+
+impl Tx<'_> {
+    /// Returns a row of this command's generation that has the data of `source`, and no metadata.
+    ///
+    /// The data must be retained: `source` is a key, a version, or a row that a snapshot shows. The bucket must have
+    /// [`shares_blocks`](crate::tables::bucket::BucketRow::shares_blocks) set.
+    pub fn share_data(&mut self, bucket: BucketId, source: &KeyRow) -> Result<KeyRow, CoreError> {
+        assert!(self.shares_blocks(bucket)?, "blocks are shared only in a bucket that looks for their owners");
+        let generation = self.stamp.sequence;
+        if let Some((bytes, _)) = value::get(self.view, bucket, source)? {
+            self.batch.put(value::TABLE, value::key(bucket, generation).to_vec(), bytes);
+        }
+        let mut end = 0;
+        let upload = match source.upload_id()? {
+            Some(upload) => self.share_parts(bucket, source, upload, &mut end)?,
+            None => Bytes::new(),
+        };
+        self.add_owner(bucket, source, (&source.slices, source.length), &mut end)?;
+        // The pins of backups must not take the blocks for as young as their new row.
+        let with_birth = |slice: &Slice| Slice { committed: birth(slice, source.generation), ..*slice };
+        Ok(KeyRow {
+            generation,
+            length: source.length,
+            slices: source.slices.iter().map(with_birth).collect(),
+            upload,
+            spilled_slices: source.spilled_slices,
+            inline_replicas: source.inline_replicas,
+            inline_crc32c: source.inline_crc32c,
+            replication: source.replication,
+            target_replication: source.target_replication,
+            has_fallback: source.has_fallback,
+            restored_from: source.etag_generation(),
+            replaced_by_user: source.replaced_by_user,
+            ..KeyRow::default()
+        })
+    }
+
+    /// Copies the part rows of `source`, and returns the upload ID of the copies.
+    fn share_parts(
+        &mut self,
+        bucket: BucketId,
+        source: &KeyRow,
+        from: UploadId,
+        end: &mut u64,
+    ) -> Result<Bytes, CoreError> {
+        let to = from.moved_by(self.stamp.sequence);
+        let parts_length = source.parts_length()?;
+        let view = self.view;
+        let mut parts = Vec::new();
+        for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, from), Bound::Unbounded)? {
+            let (row_key, value) = entry?;
+            let part: PartRow = decode(part::TABLE, value.clone())?;
+            // Further parts belong to a newer row of the key.
+            if *end + part.length > parts_length {
+                break;
+            }
+            let number = part::split(&row_key)?.2;
+            self.add_owner(bucket, source, (&part.slices, part.length), end)?;
+            self.batch.put(part::TABLE, part::key(bucket, to, number).to_vec(), value);
+            parts.push((number, part));
+        }
+        if *end != parts_length {
+            return Err(corrupt(key::TABLE, "part lengths do not add up to the key's length").into());
+        }
+        let numbered = parts.iter().map(|(number, part)| (*number, part));
+        self.index_parts((bucket, to), self.stamp.sequence, PartStart::default(), numbered);
+        Ok(Bytes::copy_from_slice(&to.0))
+    }
+
+    /// Adds an owner to the slices of a row or part of `length` bytes, which follow the offset `end` in `source`.
+    fn add_owner(
+        &mut self,
+        bucket: BucketId,
+        source: &KeyRow,
+        (slices, length): (&[Slice], u64),
+        end: &mut u64,
+    ) -> Result<(), CoreError> {
+        let replication = source.replication();
+        for slice in slices {
+            // These differences add up to the row's own count, however parity is rounded.
+            let before = replication.stored(*end);
+            *end += slice.length_in(length);
+            let bytes = replication.stored(*end).saturating_sub(before);
+            let row = self.shared_row(bucket, slice.block)?;
+            row.extra_owners += 1;
+            row.bytes = row.bytes.saturating_add(bytes);
+            let usage = self.usage(bucket, DirectoryId::ROOT)?;
+            usage.shared_bytes = usage.shared_bytes.saturating_add(bytes);
+        }
+        Ok(())
+    }
+
+    fn shared_row(&mut self, bucket: BucketId, block: u64) -> Result<&mut SharedRow, CoreError> {
+        Ok(match self.shared_blocks.entry((bucket, block)) {
+            Entry::Occupied(row) => row.into_mut(),
+            Entry::Vacant(slot) => slot.insert(shared::get(self.view, bucket, block)?),
+        })
+    }
+
+    /// Removes an owner from a block if it has several. Returns whether it had.
+    pub(super) fn remove_extra_owner(&mut self, bucket: BucketId, block: u64) -> Result<bool, CoreError> {
+        if !self.shares_blocks(bucket)? {
+            return Ok(false);
+        }
+        let SharedRow { extra_owners, bytes } = match self.shared_blocks.get(&(bucket, block)) {
+            Some(row) => *row,
+            None => shared::get(self.view, bucket, block)?,
+        };
+        let Some(share) = bytes.checked_div(extra_owners) else { return Ok(false) };
+        self.shared_blocks.insert((bucket, block), SharedRow { extra_owners: extra_owners - 1, bytes: bytes - share });
+        if self.latest_bucket(bucket)?.is_some() {
+            let usage = self.usage(bucket, DirectoryId::ROOT)?;
+            usage.shared_bytes = usage.shared_bytes.saturating_sub(share);
+        }
+        Ok(true)
+    }
+
+    /// Writes the rows of the blocks whose owners this command has changed.
+    pub(super) fn write_shared_blocks(&mut self) {
+        for ((bucket, block), row) in std::mem::take(&mut self.shared_blocks) {
+            match row.extra_owners {
+                0 => self.batch.delete(shared::TABLE, shared::key(bucket, block)),
+                _ => self.batch.put(shared::TABLE, shared::key(bucket, block), encode(&row)),
+            }
+        }
+    }
+}

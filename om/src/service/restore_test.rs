@@ -1,0 +1,197 @@
+//! Tests that a restore has its user's permissions, and runs the background loops of restores and schedules.
+
+use ozone_common::ErrorCode;
+use ozone_common::limits::SNAPSHOT_COUNT_MAX;
+use ozone_kvstore::Batch;
+use ozone_proto::om::v1::snapshot_schedule::Tier;
+use ozone_proto::om::v1::{self as om, RestoreState, om_request::Op, om_response::Op as Reply};
+use ozone_proto::schedule::HOUR_MS;
+
+use super::job_test::DAY_MS;
+use super::policy_test::{Lake, bytes, get, lake, put, put_with, remove, rename, statement};
+use crate::background::{Step, restore, schedule};
+use crate::log::Log;
+use crate::tables::meta;
+
+fn snapshot() -> Op {
+    Op::CreateSnapshot(om::CreateSnapshot { bucket: lake(), name: "s".into() })
+}
+
+fn request(path: &str, to: &str) -> om::StartRestore {
+    let paths = vec![om::RestorePath { path: bytes(path), to: bytes(to), ..Default::default() }];
+    om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, as_of_ms: 0 }
+}
+
+fn start(path: &str, to: &str) -> Op {
+    Op::StartRestore(request(path, to))
+}
+
+fn plan(path: &str) -> Op {
+    Op::PlanRestore(om::PlanRestore { restore: Some(request(path, "")), ..Default::default() })
+}
+
+fn chmod(path: &str, mode: u32) -> Op {
+    Op::SetAttributes(om::SetAttributes { bucket: lake(), path: bytes(path), mode: Some(mode), ..Default::default() })
+}
+
+fn paths(changes: &[om::RestoreChange]) -> String {
+    Vec::from_iter(changes.iter().map(|change| change.path.escape_ascii().to_string())).join(" ")
+}
+
+impl Lake {
+    async fn start_restore(&self, user: &str, start: Op) -> u64 {
+        let Reply::Restore(status) = self.run(user, start).await.unwrap() else { panic!("no status") };
+        status.id
+    }
+
+    /// Runs the loop as a new leader does, and returns the status of a restore.
+    async fn finish_restore(&self, user: &str, id: u64) -> Result<om::RestoreStatus, ErrorCode> {
+        let mut progress = restore::Progress::default();
+        while restore::step(&self.0.om.access, &mut progress).await.unwrap() == Step::Again {}
+        self.0.check_invariants();
+        let get = om::GetRestore { bucket: lake(), id, skipped_start: 0, skipped_limit: 100 };
+        let Reply::Restore(status) = self.run(user, Op::GetRestore(get)).await.map_err(|error| error.code)? else {
+            panic!("no status")
+        };
+        Ok(status)
+    }
+
+    async fn restore(&self, user: &str, start: Op) -> om::RestoreStatus {
+        self.finish_restore(user, self.start_restore(user, start).await).await.unwrap()
+    }
+
+    async fn has_key(&self, key: &str) -> bool {
+        self.run("root", get(key)).await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn a_deny_holds_for_each_key_of_a_restore() {
+    for acl_enabled in [false, true] {
+        let lake = Lake::new(acl_enabled).await;
+        let allow = [statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")];
+        let deny = [statement("Deny", "GetObject", "lake/data/secret/*"), statement("Deny", "DeleteObject", "lake/k")];
+        lake.bucket_policy([allow, deny].concat()).await;
+        lake.expect("alice", [snapshot(), remove("data", false), put("k")].map(|op| (op, true))).await;
+
+        let copy = lake.restore("bob", start("data", "open/copy")).await;
+        assert_eq!(
+            (copy.state(), paths(&copy.skipped_changes)),
+            (RestoreState::Incomplete, "open/copy/secret/pay".into())
+        );
+        assert!(lake.has_key("open/copy/b").await && !lake.has_key("open/copy/secret/pay").await);
+        assert_eq!(paths(&lake.restore("bob", start("", "")).await.skipped_changes), "data/secret/pay k");
+
+        // A move back needs what a rename does.
+        assert_eq!(lake.restore("alice", start("", "")).await.state(), RestoreState::Done);
+        lake.bucket_policy(vec![
+            statement("Allow", "*", "lake"),
+            statement("Allow", "*", "lake/*"),
+            statement("Deny", "GetObject", "lake/hidden/*"),
+        ])
+        .await;
+        lake.expect("alice", [(rename("open", "hidden"), true)]).await;
+        assert_eq!(paths(&lake.restore("bob", start("", "")).await.skipped_changes), "open/");
+        assert!(lake.has_key("hidden/a").await && !lake.has_key("open/a").await);
+    }
+}
+
+#[tokio::test]
+async fn a_user_restores_only_her_own_prefix_and_only_while_she_may() {
+    let lake = Lake::new(true).await;
+    let mut listing = statement("Allow", "ListBucket", "lake");
+    listing["Condition"] = serde_json::json!({"StringLike": {"s3:prefix": "open/*"}});
+    lake.attach("bob", false, &[listing.clone(), statement("Allow", "*Object", "lake/open/*")]).await;
+    lake.expect("alice", [snapshot(), remove("open/a", false), remove("data", false)].map(|op| (op, true))).await;
+    let refused = [plan(""), plan("data/"), start("", ""), start("data/", "open/data/"), start("open/", "data/")];
+    lake.expect("bob", refused.map(|op| (op, false))).await;
+    lake.expect("carol", [(plan("open/"), false), (start("open/", ""), false)]).await;
+
+    let id = lake.start_restore("bob", start("open/", "")).await;
+    lake.attach("bob", false, &[listing.clone()]).await;
+    let status = lake.finish_restore("bob", id).await.unwrap();
+    assert_eq!((status.state(), status.done.unwrap().total()), (RestoreState::Incomplete, 0));
+    lake.expect("bob", [(start("open/", ""), false)]).await;
+    let Ok(Reply::RestorePlan(planned)) = lake.run("bob", plan("open/")).await else { panic!("no plan") };
+    assert!(planned.refusal.contains("may not perform"), "{planned:?}");
+    assert!(!lake.has_key("open/a").await);
+
+    lake.attach("bob", false, &[listing, statement("Allow", "*Object", "lake/open/*")]).await;
+    let status = lake.restore("bob", start("open/", "")).await;
+    assert!(status.state() == RestoreState::Done && lake.has_key("open/a").await, "{status:?}");
+    assert!(lake.finish_restore("alice", status.id).await.is_ok());
+    assert_eq!(lake.finish_restore("carol", status.id).await, Err(ErrorCode::KeyNotFound));
+    lake.0.clock.advance(7 * DAY_MS);
+    assert_eq!(lake.finish_restore("alice", status.id).await, Err(ErrorCode::KeyNotFound));
+}
+
+#[tokio::test]
+async fn modes_hide_and_protect_files_from_a_restore() {
+    let lake = Lake::new(false).await;
+    lake.enforce_modes(Some(0o777)).await;
+    let modes = [chmod("data", 0o777), chmod("data/secret", 0o700), chmod("data/b", 0o600), chmod("open", 0o777)];
+    let changes = [snapshot(), remove("data", false), chmod("open", 0o755), put("open/new")];
+    lake.expect("alice", modes.into_iter().chain(changes).map(|op| (op, true))).await;
+
+    let Ok(Reply::RestorePlan(planned)) = lake.run("bob", plan("data")).await else { panic!("no plan") };
+    assert_eq!(paths(&planned.changes), "data/ data/b data/secret/");
+    lake.expect("bob", [plan("data/secret/pay"), start("data/secret/pay", "mine")].map(|op| (op, false))).await;
+    let status = lake.restore("bob", start("", "")).await;
+    assert_eq!(paths(&status.skipped_changes), "data/b data/secret/ open/ open/new");
+
+    // A copy belongs to its user.
+    assert_eq!(lake.restore("bob", start("open/a", "mine")).await.state(), RestoreState::Done);
+    let Ok(Reply::KeyFound(found)) = lake.run("bob", get("mine")).await else { panic!("no copy") };
+    assert_eq!(found.info.unwrap().owner, "bob");
+    assert_eq!(lake.restore("alice", start("", "")).await.state(), RestoreState::Done);
+    assert!(lake.has_key("data/secret/pay").await && !lake.has_key("mine").await);
+}
+
+#[tokio::test]
+async fn a_condition_is_evaluated_with_each_restored_object() {
+    let lake = Lake::new(true).await;
+    let tagged = om::ObjectMeta { tags: [("team".to_owned(), "x".to_owned())].into(), ..Default::default() };
+    lake.expect("alice", [put_with("k", tagged), snapshot(), put("k")].map(|op| (op, true))).await;
+    let mut untagged = statement("Deny", "PutObject", "lake/*");
+    untagged["Condition"] = serde_json::json!({"StringNotEquals": {"s3:RequestObjectTag/team": "x"}});
+    lake.bucket_policy(vec![statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*"), untagged]).await;
+    assert_eq!(lake.restore("bob", start("", "")).await.state(), RestoreState::Done);
+}
+
+#[tokio::test]
+async fn a_user_restores_her_own_read_only_directory() {
+    let lake = Lake::new(false).await;
+    lake.enforce_modes(Some(0o777)).await;
+    lake.expect("bob", [put("home/ro/f"), chmod("home/ro", 0o555)].map(|op| (op, true))).await;
+    lake.expect("alice", [(snapshot(), true)]).await;
+    lake.expect("bob", [chmod("home/ro", 0o755), remove("home/ro", false), chmod("home", 0)].map(|op| (op, true)))
+        .await;
+    assert_eq!(lake.restore("bob", start("home", "")).await.state(), RestoreState::Done);
+    lake.expect("bob", [(get("home/ro/f"), true), (put("home/ro/g"), false)]).await;
+}
+
+#[tokio::test]
+async fn a_missed_snapshot_is_reported_until_it_is_taken() {
+    let lake = Lake::new(false).await;
+    let (shared, mut progress) = (&lake.0.om.shared, schedule::Progress::default());
+    let schedule = Some(om::SnapshotSchedule::new(vec![Tier { interval_ms: HOUR_MS, keep: 2 }]).unwrap());
+    let set = Op::SetSnapshotSchedule(om::SetSnapshotSchedule { bucket: self::lake(), schedule });
+    lake.expect("bob", [(set.clone(), false)]).await;
+    lake.expect("alice", [(set, true)]).await;
+    for (count, is_missed) in [(SNAPSHOT_COUNT_MAX, true), (0, false)] {
+        let mut batch = Batch::new();
+        meta::put(&mut batch, meta::GlobalCounter::Snapshots, count);
+        shared.log.store().write(&batch).unwrap();
+        lake.0.clock.advance(1000);
+        while schedule::step(shared, &mut progress).await.unwrap() == Step::Again {}
+        let missed = lake.0.om.work.work_summary().await.unwrap().missed_snapshots;
+        let cause = "bucket `/s3v/lake` lacks a scheduled snapshot: cannot create a snapshot";
+        assert_eq!(missed.iter().any(|message| message.starts_with(cause)), is_missed, "{missed:?}");
+    }
+
+    // Between two ticks, the loop proposes nothing.
+    let applied = shared.log.state().applied;
+    lake.0.clock.advance(1000);
+    assert!(matches!(schedule::step(shared, &mut progress).await.unwrap(), Step::After(_)));
+    assert_eq!(shared.log.state().applied, applied);
+}
