@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 
 from harness.wait import wait_for
 from suites.s3_import.histories import MIB, listing, upload
-from suites.snapshots.model import Entry, Selection, differences, restored
+from suites.snapshots.model import Entry, Selection, differences
 from suites.snapshots.testbed import OWNER, VOLUME
 
 NAMES = ["a", "b", "a.b", "ü 1"]
@@ -194,9 +194,6 @@ class FlatBucket:
         path = key[: key.index("/") + 1] if "/" in key and random.random() < 0.5 else key[0]
         to = "" if path.startswith("c") else random.choice(["", "", "copy" + "/" * path.endswith("/")])
         return Selection(path, "prefix", to)
-
-    def expect_restore(self, source, selection):
-        self.state = restored(self.state, source, selection, self.HAS_DIRECTORIES)
 
     def list_keys(self, site, prefix=""):
         pages = site.admin.s3.get_paginator("list_objects_v2").paginate(

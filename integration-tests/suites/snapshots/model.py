@@ -66,18 +66,16 @@ def subtree(state, root):
 
 
 def restored(current, source, selection, has_directories):
-    """Returns the state after a restore."""
+    """Returns the state after a restore, and the paths that it must report as skipped."""
     wanted = selection.part(source, selection.path)
     wanted = {selection.target + path.removeprefix(selection.path): entry for path, entry in wanted.items()}
     removed = {} if selection.keeps_new else selection.part(current, selection.target)
-    state = {path: entry for path, entry in current.items() if path not in removed} | wanted
-    if not has_directories:
-        return state
-    state = {path: source[path] for path in ancestors(selection.target) if wanted and path not in state} | state
-    # A file that returns takes the place of a newer directory.
-    return {
-        path: it for path, it in state.items() if all(up in state and state[up].is_directory for up in ancestors(path))
-    }
+    kept = {path: entry for path, entry in current.items() if path not in removed}
+    # A file and a directory cannot have the same name, so the one that is kept wins.
+    skipped = {path for path in wanted.keys() & kept.keys() if wanted[path].is_directory != kept[path].is_directory}
+    wanted = {path: entry for path, entry in wanted.items() if not skipped & {path, *ancestors(path)}}
+    parents = ancestors(selection.target) if has_directories and wanted else []
+    return {path: source[path] for path in parents if path not in kept} | kept | wanted, skipped
 
 
 def differences(found, expected):

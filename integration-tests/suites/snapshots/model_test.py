@@ -19,7 +19,7 @@ from harness import SEED
 from harness.files import find
 from harness.wait import wait_for
 from suites.snapshots.buckets import READERS, FlatBucket, VersionedBucket
-from suites.snapshots.model import Selection, ancestors
+from suites.snapshots.model import Selection, ancestors, restored
 from suites.snapshots.testbed import OWNER, UNDO_PREFIX, Site
 from suites.snapshots.tree import TreeBucket
 
@@ -88,8 +88,10 @@ class Journey:
         selection, before = replace(selection, keeps_new=random.random() < 0.25), bucket.state
         arguments = [*selection.arguments(bucket.address), origin]
         print(f"restore {arguments}, killing {victim}")
-        report = self.restore_with_kill(arguments, victim) if victim else self.owner.restore(*arguments)
-        bucket.expect_restore(source, selection)
+        code, report = self.restore_with_kill(arguments, victim) if victim else self.owner.try_restore(*arguments)
+        bucket.state, skipped = restored(before, source, selection, bucket.HAS_DIRECTORIES)
+        assert (code, report["state"]) == ((1, "INCOMPLETE") if skipped else (0, "DONE")), report
+        assert {change["path"].removesuffix("/") for change in report["skipped"]} == skipped
         bucket.check()
         if is_undone and bucket.state != before:
             arguments = Selection(selection.target, selection.kind).arguments(bucket.address)
@@ -114,10 +116,9 @@ class Journey:
             stepper.end()
             site.restart(roles)
             code, report = finish()
-        assert (code, report["state"], report["skipped"]) == (0, "DONE", []), report
         started_at, ended_at = (datetime.fromisoformat(report[name]).timestamp() for name in ("startTime", "endTime"))
         self.kills[victim] += started_at <= killed_at <= ended_at
-        return report
+        return code, report
 
     def delete_snapshots(self):
         """Requires that the restored data does not depend on its source."""

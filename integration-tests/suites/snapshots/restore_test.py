@@ -83,8 +83,7 @@ def test_an_open_file_is_left_to_its_writer(small_site, owner):
     with hdfs.append(f"{address}/open") as file:
         file.write(b", synced")
         file.hsync()
-        with owner.restoring(address, "--from=old") as finish:
-            code, report = finish()
+        code, report = owner.try_restore(address, "--from=old")
         file.write(b", closed")
     assert code != 0 and [it["path"] for it in report["skipped"]] == ["open"], report
     assert [read(owner.s3, "logs", name) for name in ("open", "closed")] == [b"old, synced, closed", b"old"]

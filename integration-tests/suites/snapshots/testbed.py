@@ -54,9 +54,13 @@ class User:
 
     def restore(self, *arguments):
         """Runs a restore that must make all its changes, and returns its report."""
-        report = self.json("sh", "snapshot", "restore", *arguments, "--yes")
-        assert (report["state"], report["skipped"]) == ("DONE", []), report
+        code, report = self.try_restore(*arguments)
+        assert (code, report["state"], report["skipped"]) == (0, "DONE", []), report
         return report
+
+    def try_restore(self, *arguments):
+        with self.restoring(*arguments) as finish:
+            return finish()
 
     @contextmanager
     def restoring(self, *arguments):
