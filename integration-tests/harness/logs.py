@@ -11,7 +11,7 @@ from .files import find
 
 LINES = 10
 # Deeper directories hold the servers' data, where RocksDB's write-ahead logs have the same suffix.
-PATTERNS = ("*.log", "*/*.log", "*/log/*.log")
+PATTERNS = ("*.log", "*/*.log", "*/log/*.log", "*/data/log/*.log")
 _directories: list[Path] = []
 
 

@@ -67,7 +67,8 @@ class User:
         """Starts a restore, and yields a function that waits for the command, and returns its exit code and report."""
         name = self.site.cluster.directory / f"restore-{secrets.token_hex(4)}"
         report, log = name.with_suffix(".json"), name.with_suffix(".log")
-        command = [program(), "sh", "snapshot", "restore", *arguments, "--yes", "--json"]
+        # The command waits while the test holds or restarts the OMs.
+        command = [program(), "sh", "snapshot", "restore", *arguments, "--yes", "--json", f"--timeout={TIMEOUT}s"]
         process = spawn(["sh", "-c", 'exec "$@" >"$0"', report, *command], log, self.variables)
 
         def finish():
