@@ -90,7 +90,7 @@ async fn a_deny_holds_for_each_key_of_a_restore() {
             statement("Deny", "GetObject", "lake/hidden/*"),
         ])
         .await;
-        lake.expect("alice", [(rename("open", "hidden"), true)]).await;
+        lake.expect("alice", [rename("open", "hidden"), put("new")].map(|op| (op, true))).await;
         assert_eq!(paths(&lake.restore("bob", start("", "")).await.skipped_changes), "open/");
         assert!(lake.has_key("hidden/a").await && !lake.has_key("open/a").await);
     }
@@ -101,14 +101,16 @@ async fn a_user_restores_only_her_own_prefix_and_only_while_she_may() {
     let lake = Lake::new(true).await;
     let mut listing = statement("Allow", "ListBucket", "lake");
     listing["Condition"] = serde_json::json!({"StringLike": {"s3:prefix": "open/*"}});
-    lake.attach("bob", false, &[listing.clone(), statement("Allow", "*Object", "lake/open/*")]).await;
+    let source = statement("Allow", "GetObject", "lake/.snapshot/*/open/*");
+    let allowed = [listing.clone(), source, statement("Allow", "*Object", "lake/open/*")];
+    lake.attach("bob", false, &allowed).await;
     lake.expect("alice", [snapshot(), remove("open/a", false), remove("data", false)].map(|op| (op, true))).await;
     let refused = [plan(""), plan("data/"), start("", ""), start("data/", "open/data/"), start("open/", "data/")];
     lake.expect("bob", refused.map(|op| (op, false))).await;
     lake.expect("carol", [(plan("open/"), false), (start("open/", ""), false)]).await;
 
     let id = lake.start_restore("bob", start("open/", "")).await;
-    lake.attach("bob", false, &[listing.clone()]).await;
+    lake.attach("bob", false, &[listing]).await;
     let status = lake.finish_restore("bob", id).await.unwrap();
     assert_eq!((status.state(), status.done.unwrap().total()), (RestoreState::Incomplete, 0));
     lake.expect("bob", [(start("open/", ""), false)]).await;
@@ -116,7 +118,7 @@ async fn a_user_restores_only_her_own_prefix_and_only_while_she_may() {
     assert!(planned.refusal.contains("may not perform"), "{planned:?}");
     assert!(!lake.has_key("open/a").await);
 
-    lake.attach("bob", false, &[listing, statement("Allow", "*Object", "lake/open/*")]).await;
+    lake.attach("bob", false, &allowed).await;
     let status = lake.restore("bob", start("open/", "")).await;
     assert!(status.state() == RestoreState::Done && lake.has_key("open/a").await, "{status:?}");
     assert!(lake.finish_restore("alice", status.id).await.is_ok());

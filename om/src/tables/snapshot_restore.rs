@@ -107,7 +107,7 @@ pub struct Growth {
     pub bytes: i64,
 }
 
-/// The progress of a restore. Tags 1–10 in use.
+/// The progress of a restore. Tags 1–11 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProgressRow {
     /// The state, as on the wire.
@@ -140,6 +140,9 @@ pub struct ProgressRow {
     /// A copy of [`RestoreRow::snapshot`], which spares the deletion of a snapshot that row.
     #[prost(uint64, tag = "10")]
     pub snapshot: u64,
+    /// A copy of the author's name, which spares the start of another restore that row.
+    #[prost(string, tag = "11")]
+    pub user: String,
 }
 
 impl ProgressRow {

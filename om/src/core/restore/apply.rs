@@ -246,9 +246,6 @@ impl<'a, 't> Applier<'a, 't> {
     fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
         let restore = self.restore;
         let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
-        if stored.is_open() {
-            return Err(skipped(OPEN));
-        }
         let data = self.tx.share_data(restore.bucket_id(), &stored)?;
         let row = restore.recreated(restore.with_owner(self.change.index, stored), data, self.tx.stamp.now_ms);
         let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));

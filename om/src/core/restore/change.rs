@@ -90,11 +90,9 @@ impl Change {
         let is_open = |row: &KeyRow| row.is_open().then(|| OPEN.to_owned());
         let (action, length, cause) = match &self.kind {
             Kind::Move { .. } => (RestoreAction::Rename, 0, None),
-            Kind::Put { source, before: None } => {
-                (RestoreAction::Create, source.row.object_length(), is_open(&source.row))
-            }
+            Kind::Put { source, before: None } => (RestoreAction::Create, source.row.object_length(), None),
             Kind::Put { source, before: Some(before) } => {
-                (RestoreAction::Replace, source.row.object_length(), is_open(before).or_else(|| is_open(&source.row)))
+                (RestoreAction::Replace, source.row.object_length(), is_open(before))
             }
             Kind::Update { before, .. } => (RestoreAction::Update, 0, is_open(before)),
             Kind::Delete { before } => (RestoreAction::Delete, 0, is_open(before)),

@@ -23,7 +23,7 @@ use crate::tables::{self, Feature, corrupt, decode, encode};
 const PREFIX: &str = "before-restore-";
 /// How long a restore's record and undo snapshot are kept after its end.
 const KEPT_MS: u64 = 7 * 24 * 3_600_000;
-/// LIMIT: records of one bucket.
+/// LIMIT: records of one user in one bucket.
 const RECORDS_MAX: usize = if cfg!(test) { 40 } else { 1000 };
 /// LIMIT: restores in one page.
 const LISTED_MAX: usize = 100;
@@ -90,17 +90,22 @@ pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError>
     let row = RestoreRow { started_ms: tx.stamp.now_ms, ..request.resolve(tx.view, tx.settings, &tx.caller)?.row };
     make_room(tx, bucket_id)?;
     let undo_snapshot = snapshot::create_automatic(tx, bucket, PREFIX, SnapshotOrigin::Restore)?;
-    let progress =
-        ProgressRow { state: RestoreState::Checking.into(), snapshot: row.snapshot, ..ProgressRow::default() };
+    let progress = ProgressRow {
+        state: RestoreState::Checking.into(),
+        snapshot: row.snapshot,
+        user: tx.caller.user.clone(),
+        ..ProgressRow::default()
+    };
     tx.batch.put(table::TABLE, table::key(bucket_id, id), encode(&row));
     tx.batch.put(table::PROGRESS, table::key(bucket_id, id), encode(&progress));
     tx.hints.push(Hint::Restores(bucket_id));
     Ok(Op::Restore(to_wire(id, row, progress, undo_snapshot)))
 }
 
-/// If a bucket has too many records, deletes the oldest that no longer has an undo snapshot to expire.
+/// If the caller has too many records, deletes her oldest that no longer has an undo snapshot to expire.
 fn make_room(tx: &mut Tx<'_>, bucket: BucketId) -> Result<(), CoreError> {
-    let records = table::all(tx.view, Some(bucket))?.collect::<Result<Vec<_>, _>>()?;
+    let mut records = table::all(tx.view, Some(bucket))?.collect::<Result<Vec<_>, _>>()?;
+    records.retain(|(_, _, progress)| progress.user == tx.caller.user);
     if records.len() < RECORDS_MAX {
         return Ok(());
     }
@@ -110,7 +115,10 @@ fn make_room(tx: &mut Tx<'_>, bucket: BucketId) -> Result<(), CoreError> {
             return Ok(());
         }
     }
-    let text = format!("the bucket has {RECORDS_MAX} restores that can be undone; delete some snapshots `{PREFIX}*`");
+    let text = format!(
+        "you have {RECORDS_MAX} restores in this bucket that can be undone; wait until they expire, or have the bucket's \
+         owner delete their snapshots `{PREFIX}*`"
+    );
     Err(Error::new(ErrorCode::TooManySnapshots, text).into())
 }
 

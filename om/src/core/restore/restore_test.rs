@@ -77,6 +77,7 @@ fn changes_after_the_start_stay_and_are_reported() {
         skipped(&status),
         [
             "d/f: its directory was not restored, or was changed after the restore began",
+            "d/: it was changed after the restore began",
             "g: it was changed after the restore began",
             "h: it was changed after the restore began",
             "i: the file is open for writing",
@@ -240,10 +241,15 @@ fn a_restore_holds_its_snapshots_until_it_ends() {
 }
 
 #[test]
-fn the_number_of_records_is_limited() {
+fn the_number_of_records_is_limited_for_each_user() {
     let mut bucket = files("put f 1, snap s");
     let ids = Vec::from_iter((0..40).map(|_| bucket.steps("put f 2").restore(&from("s", [])).id));
     assert_eq!(bucket.start(&from("s", [])), Err(ErrorCode::TooManySnapshots));
+    let request = Box::new(super::request::Request::new(at(), from("s", [])).unwrap());
+    let caller = Caller { user: "bob".into(), ..admin() };
+    bucket.fixture.run(CommandRequest { caller, ..Command::Restore(RestoreCommand::Start(request)).into() }).unwrap();
+    bucket.fixture.apply(0);
+    assert_eq!(bucket.finish(bucket.fixture.sequence).user, "bob");
     let undo = bucket.status(ids[7]).undo_snapshot;
     assert_eq!(bucket.steps(&format!("drop {undo}")).restore(&from("s", [])).state(), RestoreState::Done);
 }

@@ -390,6 +390,8 @@ impl Bucket {
         assert_eq!(invariants::check(&self.fixture.store).unwrap(), Vec::<String>::new());
         let needed = invariants::needed_blocks(&self.fixture.store).unwrap();
         let unfreed = BTreeSet::from_iter(self.blocks.keys().copied().filter(|id| !self.purged.contains(id)));
-        assert_eq!(needed, unfreed, "exactly the blocks that no row needs are freed");
+        assert!(needed.is_subset(&unfreed), "a needed block was freed");
+        // A snapshot of a file retains the parts that appends have added since.
+        assert!(needed == unfreed || self.count(snapshot::NAMES) != 0, "a block has leaked");
     }
 }
