@@ -27,7 +27,10 @@ async fn hash_own(
     let own = range.object.clone().map(Box::new);
     let lookup = om::VerifySite { bucket: Some(bucket.clone()), own, ..Default::default() };
     let found = client.verify_site(ctx, lookup).await?.found.unwrap_or_default();
-    let mut reader = client.reader(ctx, bucket, &found, range.offset..range.offset + range.length)?;
+    let range = range.offset..range.offset + range.length;
+    // A policy may deny the admin a lookup of the key. Then only a lease gets the reader new tokens and locations.
+    let lease = client.lease(&found, range.clone());
+    let mut reader = client.leased_reader(ctx, bucket, &found, range, lease)?;
     let mut hash = Context::new(&SHA256);
     while let Some(chunk) = reader.next().await? {
         hash.update(&chunk);

@@ -31,18 +31,18 @@ def policy(effect, action, resource, **more):
 
 
 class Sites:
-    def __init__(self, servers, directory):
+    def __init__(self, servers, directory, om_settings=""):
         self.east, self.west = both = servers(2)
         self.directory = directory
+        self.om_settings = om_settings
         with ThreadPoolExecutor() as pool:
             list(pool.map(self.start, both))
         (directory / "pair.secret").write_text(secrets.token_hex(32))
 
-    @staticmethod
-    def start(server):
+    def start(self, server):
         server.run(f"init --managers {server.address}")
         self_signed_certificate(server.directory / "s3", server.address)
-        server.configure("om", 'replication = "RATIS/ONE"')
+        server.configure("om", f'replication = "RATIS/ONE"\n{self.om_settings}')
         server.configure("s3", 'tls_certificate = "s3.pem"\ntls_key = "s3.key"')
         server.configure("fs", 'simple_auth_networks = ["127.0.0.0/8"]')
         give_files(server.directory)
@@ -242,13 +242,15 @@ def test_a_deleted_bucket_stays_deleted_and_its_name_gives_no_one_its_data(sites
     assert_failed(east.attempt("site promote / typo"), "typo")
 
 
-def test_the_owners_and_acls_of_versions_follow_and_no_policy_stops_that(sites):
+def test_the_owners_and_acls_of_versions_follow_and_no_policy_stops_that(servers, directory):
+    # With such a short TTL, each read of a block first needs a new token.
+    sites = Sites(servers, directory, 'read_token_ttl = "2s"')
     east, west = sites.east, sites.west
     alice, bob = east.access_key("alice"), east.access_key("bob")
     owner = east.s3(alice)
     for bucket in ("shared", "closed"):
         create(owner, bucket)
-        owner.put_object(Bucket=bucket, Key="private", Body=b"x")
+        owner.put_object(Bucket=bucket, Key="private", Body=bytes(100_000))
     others = {"Principal": "*", "Condition": {"StringNotEquals": {"aws:username": "alice"}}}
     owner.put_bucket_policy(Bucket="closed", Policy=policy("Deny", "s3:*", "closed*", **others))
     east.run("sh bucket addacl /s3v/shared -a user:bob:rl,user:bob:r[DEFAULT]")
@@ -267,6 +269,9 @@ def test_the_owners_and_acls_of_versions_follow_and_no_policy_stops_that(sites):
         keys = ("private", "inherited", "revoked")
         assert [key for key in keys if not is_refused(server.s3(bob).get_object, Bucket="shared", Key=key)] == [keys[1]]
     assert keys_in(west.s3(alice), "closed") == ["private"]
+    west.json("site status --wait")
+    verified = west.json("site verify --all --content")
+    assert {it["differentKeys"] for it in verified} == {0} and sum(it["equalKeys"] for it in verified) == 4
 
 
 def test_a_restored_primary_loses_the_deleted_buckets_and_reports_the_unsent_ones(sites):

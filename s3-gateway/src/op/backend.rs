@@ -73,6 +73,16 @@ macro_rules! backend {
                 found: &om::KeyFound,
                 range: Range<u64>,
             ) -> Result<Self::Reader, Error>;
+            /// See `Client::leased_reader`. The reader has its own lease. A backend without tokens needs none.
+            fn leased_reader(
+                &self,
+                ctx: &CallContext,
+                bucket: &om::BucketAddress,
+                found: &om::KeyFound,
+                range: Range<u64>,
+            ) -> Result<Self::Reader, Error> {
+                self.reader(ctx, bucket, found, range)
+            }
         }
 
         impl Backend for Client {
@@ -114,6 +124,15 @@ macro_rules! backend {
                 range: Range<u64>,
             ) -> Result<KeyReader, Error> {
                 Client::reader(self, ctx, bucket, found, range)
+            }
+            fn leased_reader(
+                &self,
+                ctx: &CallContext,
+                bucket: &om::BucketAddress,
+                found: &om::KeyFound,
+                range: Range<u64>,
+            ) -> Result<KeyReader, Error> {
+                Client::leased_reader(self, ctx, bucket, found, range.clone(), self.lease(found, range))
             }
         }
     };

@@ -65,7 +65,9 @@ impl<B: Backend> SiteService<B> {
         range: Range<u64>,
     ) -> Result<Payload, Error> {
         let flow = self.shared.memory.flow((range.end - range.start).min(self.shared.read_window())).await?;
-        let mut reader = self.shared.client.reader(&ctx.renewed(self.shared.timeout()), address, found, range)?;
+        // A replica's writer may not look up the key, so only a lease gets the reader new tokens and locations.
+        let ctx = ctx.renewed(self.shared.timeout());
+        let mut reader = self.shared.client.leased_reader(&ctx, address, found, range)?;
         reader.set_window(flow.window());
         Ok(match reader.next().await? {
             Some(first) => Payload::Streaming { first, rest: Box::new(reader), flow: Box::new(flow) },
