@@ -15,7 +15,7 @@ use crate::core::restore::request::Request;
 use crate::core::restore::{plan, rights::Rights};
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
-use crate::prepare::convert;
+use crate::prepare::{convert, operations, policy};
 
 impl std::fmt::Debug for CallerRights {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -25,7 +25,9 @@ impl std::fmt::Debug for CallerRights {
 
 impl Rights for CallerRights {
     fn of(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError> {
-        let ReadCheck { caller, required, .. } = self.check_for(view, op)?;
+        let requires_allow = self.settings.enforces_acls(&self.caller);
+        let policies = |subject| policy::check_restored(op, subject, &self.buckets, requires_allow);
+        let ReadCheck { caller, required, .. } = self.check(view, operations::required_access(op)?, policies)?;
         Ok((caller, required))
     }
 }

@@ -1,16 +1,22 @@
 //! Tests that a restore has its user's permissions, and runs the background loops of restores and schedules.
 
+use std::ops::Bound;
+
 use ozone_common::ErrorCode;
 use ozone_common::limits::SNAPSHOT_COUNT_MAX;
-use ozone_kvstore::Batch;
+use ozone_kvstore::{Batch, Read};
 use ozone_proto::om::v1::snapshot_schedule::Tier;
 use ozone_proto::om::v1::{self as om, RestoreState, om_request::Op, om_response::Op as Reply};
 use ozone_proto::schedule::HOUR_MS;
+use prost::Message;
 
 use super::job_test::DAY_MS;
 use super::policy_test::{Lake, bytes, get, lake, put, put_with, remove, rename, statement};
 use crate::background::{Step, restore, schedule};
+use crate::core::find_bucket;
 use crate::log::Log;
+use crate::prepare::convert;
+use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 
 fn snapshot() -> Op {
@@ -150,14 +156,34 @@ async fn modes_hide_and_protect_files_from_a_restore() {
 }
 
 #[tokio::test]
-async fn a_condition_is_evaluated_with_each_restored_object() {
+async fn conditions_are_evaluated_with_each_restored_object() {
     let lake = Lake::new(true).await;
     let tagged = om::ObjectMeta { tags: [("team".to_owned(), "x".to_owned())].into(), ..Default::default() };
-    lake.expect("alice", [put_with("k", tagged), snapshot(), put("k")].map(|op| (op, true))).await;
-    let mut untagged = statement("Deny", "PutObject", "lake/*");
-    untagged["Condition"] = serde_json::json!({"StringNotEquals": {"s3:RequestObjectTag/team": "x"}});
-    lake.bucket_policy(vec![statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*"), untagged]).await;
-    assert_eq!(lake.restore("bob", start("", "")).await.state(), RestoreState::Done);
+    lake.expect("alice", [(put_with("d/k", tagged), true)]).await;
+    let view = lake.0.om.shared.log.view();
+    let bucket = find_bucket(&view, &convert::address(self::lake()).unwrap()).unwrap();
+    let (name, mut row) = view
+        .scan_prefix(key::TABLE, &bucket.id.to_be_bytes(), Bound::Unbounded)
+        .unwrap()
+        .map(|entry| entry.map(|(name, row)| (name, KeyRow::decode(row).unwrap())).unwrap())
+        .find(|(_, row)| row.meta.is_some())
+        .unwrap();
+    row.meta.as_mut().unwrap().encryption = Some(om::Encryption { kind: 1, ..Default::default() }.into());
+    let mut batch = Batch::new();
+    batch.put(key::TABLE, name, row.encode_to_vec());
+    lake.0.om.shared.log.store().write(&batch).unwrap();
+    lake.expect("alice", [snapshot(), remove("d", false), remove("open/a", false)].map(|op| (op, true))).await;
+
+    let unless = |key: &str, value: &str| {
+        let mut deny = statement("Deny", "PutObject", "lake/*");
+        deny["Condition"] = serde_json::json!({"StringNotEquals": {key: value}});
+        deny
+    };
+    let allow = [statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")];
+    let deny = [unless("s3:RequestObjectTag/team", "x"), unless("s3:x-amz-server-side-encryption", "AES256")];
+    lake.bucket_policy([allow, deny].concat()).await;
+    assert_eq!(paths(&lake.restore("bob", start("", "")).await.skipped_changes), "open/a");
+    assert!(lake.has_key("d/k").await);
 }
 
 #[tokio::test]

@@ -151,7 +151,7 @@ impl Checks<'_> {
     fn put(&self, row: &KeyRow) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         let meta = self.user.map(|_| om::ObjectMeta { lock: None, ..row.object_meta(true) });
-        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, ..Default::default() }))
+        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length: row.length, ..Default::default() }))
     }
 
     fn delete(&self) -> Checked {

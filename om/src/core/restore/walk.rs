@@ -210,10 +210,10 @@ impl<'a> Walk<'a> {
                     pair.before = Some(found.side);
                 }
             }
-            (source, Some(before), Some(moves)) => {
-                if source.as_ref().is_none_or(|it| it.row.inode() != before.row.inode()) && moves.leaves(before)? {
-                    pair.before = None;
-                }
+            (Some(source), Some(before), _) if source.row.inode() == before.row.inode() => {}
+            (_, Some(before), Some(moves)) => {
+                let leaves = moves.leaves(before)?;
+                pair.before.take_if(|_| leaves);
             }
             _ => {}
         }

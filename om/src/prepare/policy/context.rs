@@ -59,12 +59,12 @@ pub struct Change {
     if_match: bool,
     lock: om::Lock,
     acl: Option<om::S3Acl>,
-    /// The storage class and the website redirect.
+    /// The storage class, the website redirect, and a restored object's encryption.
     headers: Vec<(&'static str, String)>,
     /// The tags of a new bucket.
     bucket_tags: BTreeMap<String, String>,
-    /// Whether the change keeps the object's data and metadata, apart from its storage class.
-    is_transition: bool,
+    /// Whether the change stores no new data: it changes only the storage class, or restores a directory.
+    stores_no_data: bool,
 }
 
 impl Change {
@@ -94,12 +94,28 @@ impl Change {
 
     /// Returns the properties of a lifecycle rule's transition to a storage class.
     pub(super) fn of_transition(class: &str) -> Self {
-        Self { headers: vec![(STORAGE_CLASS, class.to_owned())], is_transition: true, ..Self::default() }
+        Self { headers: vec![(STORAGE_CLASS, class.to_owned())], stores_no_data: true, ..Self::default() }
     }
 
     /// Returns the properties of an expiry, which deletes only the object that it has examined.
     pub(super) fn of_expiry() -> Self {
         Self { if_match: true, ..Self::default() }
+    }
+
+    /// Adds what the OM knows of a commit that a restore has derived from a stored row. A client only asserts that.
+    pub(super) fn with_stored(mut self, op: &Op) -> Self {
+        let Op::CommitKey(om::CommitKey { key, length, meta: Some(meta), .. }) = op else { return self };
+        self.stores_no_data = key.ends_with(b"/") && *length == 0 && meta.acl.is_none();
+        match meta.encryption.as_ref().map(|encryption| (encryption.kind, &encryption.key)) {
+            Some((1, _)) => self.headers.push(("x-amz-server-side-encryption", "AES256".into())),
+            Some((2, key)) => self.headers.extend([
+                ("x-amz-server-side-encryption", "aws:kms".into()),
+                ("x-amz-server-side-encryption-aws-kms-key-id", key.clone()),
+            ]),
+            Some(_) => self.headers.push(("x-amz-server-side-encryption-customer-algorithm", "AES256".into())),
+            None => {}
+        }
+        self
     }
 
     fn with_meta(self, meta: Option<&om::ObjectMeta>) -> Self {
@@ -147,13 +163,13 @@ pub(super) struct Conditions<'a> {
 }
 
 impl RequestContext for Conditions<'_> {
-    /// A transition creates no object, so it cannot violate the conditions that a policy sets for new ones.
+    /// A change without new data cannot violate the conditions that a policy sets for uploads.
     fn assumption(&self, key: &ConditionKey) -> Option<Assumption> {
         let is_about_upload = match key {
             ConditionKey::Header(name) => *name != STORAGE_CLASS,
             key => key.describes_new_object() || *key == ConditionKey::ObjectCreation,
         };
-        (self.change.is_transition && is_about_upload).then_some(Assumption::Best)
+        (self.change.stores_no_data && is_about_upload).then_some(Assumption::Best)
     }
 
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {

@@ -46,9 +46,29 @@ pub(crate) fn check_for(
     buckets: &Arc<BucketRulesCache>,
     requires_allow: bool,
 ) -> Result<Policies, Error> {
+    check_change(op, context::Change::of, subject, buckets, requires_allow)
+}
+
+/// Like [`check_for`], for a request that a restore has derived from a stored row.
+pub(crate) fn check_restored(
+    op: &Op,
+    subject: Subject,
+    buckets: &Arc<BucketRulesCache>,
+    requires_allow: bool,
+) -> Result<Policies, Error> {
+    check_change(op, |op| Ok(context::Change::of(op)?.with_stored(op)), subject, buckets, requires_allow)
+}
+
+fn check_change(
+    op: &Op,
+    change_of: fn(&Op) -> Result<context::Change, Error>,
+    subject: Subject,
+    buckets: &Arc<BucketRulesCache>,
+    requires_allow: bool,
+) -> Result<Policies, Error> {
     let Some(mut needs) = operations::s3_actions(op)? else { return Ok(Policies::default()) };
     needs.check_lengths()?;
-    needs.change = context::Change::of(op)?;
+    needs.change = change_of(op)?;
     let requires_allow = requires_allow && !needs.is_filtered;
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
