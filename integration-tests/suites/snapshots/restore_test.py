@@ -2,6 +2,8 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from threading import Event
 
 import pytest
 
@@ -60,13 +62,24 @@ def test_a_restore_that_is_killed_halfway_makes_each_change_once(directory, clea
 def test_writes_during_a_restore_survive_and_are_reported(small_site, owner):
     address, good = emptied_bucket(small_site, owner, "--layout=fso")
     key, data = MANY[-1], b"written during the restore".ljust(4000)
-    with small_site.stepping() as stepper, owner.restoring(address, "--from=good") as finish:
+    is_held = Event()
+
+    def keep_connection_open():
+        # The OM closes an idle connection, and cannot accept a new one while it is stopped.
+        while not is_held.wait(0.1):
+            owner.call("GetCaller")
+
+    with ThreadPoolExecutor() as pool, small_site.stepping() as stepper, ExitStack() as stack:
+        stack.callback(is_held.set)
+        calling = pool.submit(keep_connection_open)
+        finish = stack.enter_context(owner.restoring(address, "--from=good"))
         stepper.run_until("the restore has started", lambda: stepper.majority_has(UNDO_PREFIX.encode()))
-        with ThreadPoolExecutor() as pool:
-            writes = [pool.submit(owner.put_inline, "data", name, data) for name in (key, "new")]
-            small_site.wait_for_unread("om", 2 * len(data))
-            stepper.end()
-        assert [write.result() for write in writes] == [None, None]
+        is_held.set()
+        writes = [pool.submit(owner.put_inline, "data", name, data) for name in (key, "new")]
+        small_site.wait_for_unread("om", 2 * len(data))
+        stepper.end()
+        for call in (calling, *writes):
+            call.result()
         code, report = finish()
     assert code != 0 and report["state"] == "INCOMPLETE", report
     assert [it["path"] for it in report["skipped"]] == [key]

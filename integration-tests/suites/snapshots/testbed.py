@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
+import grpc
 import hdfs_native
 from botocore.credentials import Credentials
 
@@ -91,7 +92,7 @@ class User:
     def call(self, method, /, **fields):
         """Calls the OM over gRPC."""
         key = Credentials(self.variables["AWS_ACCESS_KEY_ID"], self.variables["AWS_SECRET_ACCESS_KEY"])
-        return self.site.om.call(method, [("authorization", basic(key))], **fields)
+        return self.site.call_leader(method, [("authorization", basic(key))], fields)
 
     def put_inline(self, bucket, key, data):
         """Writes a small key in one call of the OM, which is much faster than boto3."""
@@ -110,12 +111,28 @@ class Site:
         self._connect()
 
     def _connect(self):
-        self.om = Om(
-            self.cluster.roles[self.leader()].address, Path(self.admin.variables["OZONE_CA_FILE"]).read_bytes()
-        )
-        self._cleanup.callback(self.om.channel.close)
+        self._om = self._connect_to_leader()
         # This client takes its user from HADOOP_USER_NAME.
         self.hdfs = hdfs_native.Client(self.cluster.environment["OZONE_HDFS_URI"])
+
+    def _connect_to_leader(self):
+        om = Om(self.cluster.roles[self.leader()].address, Path(self.admin.variables["OZONE_CA_FILE"]).read_bytes())
+        self._cleanup.callback(om.channel.close)
+        return om
+
+    def call_leader(self, method, metadata, fields):
+        """Follows a change of the leader, as every client of the OM must. A busy machine can cause one."""
+
+        def respond():
+            try:
+                return [self._om.call(method, metadata, **fields)]
+            except grpc.RpcError as error:
+                if "is not the leader" not in error.details():
+                    raise
+                self._om = self._connect_to_leader()
+                return None
+
+        return wait_for(f"the leader responds to {method}", respond)[0]
 
     def create_user(self, name):
         user = self.cluster.create_user(name)
