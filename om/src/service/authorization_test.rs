@@ -92,12 +92,14 @@ pub(super) fn all_operations() -> Vec<Op> {
             Op::RevokeSecret(request) => request.user = "alice".into(),
             Op::CancelUserTokens(request) => request.user = "alice".into(),
             Op::ChangeAcl(request) => request.object.get_or_insert_default().bucket = "bucket".into(),
+            Op::SetSnapshotSchedule(request) => request.bucket.get_or_insert_default().bucket = "bucket".into(),
             _ => {}
         }
     }
     let command = Some(checkpoint_command::Command::Create(Default::default()));
     operations.push(Op::Checkpoint(ozone_proto::consensus::v1::CheckpointCommand { command }));
     operations.push(Op::ChangeAcl(Default::default()));
+    operations.push(Op::SetSnapshotSchedule(Default::default()));
     let work = Some(Default::default());
     operations.push(Op::RewriteKey(ozone_proto::om::v1::RewriteKey { work, ..Default::default() }));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
@@ -154,12 +156,12 @@ const ALLOWED: &[(&str, &str)] = &[
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
          CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage GetSnapshotSchedule \
-         StartRestore PlanRestore GetRestore ListRestores CancelRestore",
+         SetSnapshotSchedule StartRestore PlanRestore GetRestore ListRestores CancelRestore",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
     ("rcstKJWwX", "GetSpace GetWorkSummary GetSiteStatus"),
     ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
-    ("uorcistFKWw", "ChangeVolumeAcl SetSnapshotSchedule"),
+    ("uorcistFKWw", "ChangeVolumeAcl SetVolumeSchedule"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
     ("uorciKWw", "ChangeTenantUser"),

@@ -11,7 +11,7 @@ use ozone_proto::schedule::HOUR_MS;
 use prost::Message;
 
 use super::job_test::DAY_MS;
-use super::policy_test::{Lake, bytes, get, lake, put, put_with, remove, rename, statement};
+use super::policy_test::{Lake, at, bytes, get, lake, put, put_with, remove, rename, statement};
 use crate::background::{Step, restore, schedule};
 use crate::core::find_bucket;
 use crate::log::Log;
@@ -196,6 +196,22 @@ async fn a_user_restores_her_own_read_only_directory() {
         .await;
     assert_eq!(lake.restore("bob", start("home", "")).await.state(), RestoreState::Done);
     lake.expect("bob", [(get("home/ro/f"), true), (put("home/ro/g"), false)]).await;
+}
+
+#[tokio::test]
+async fn a_tenants_user_schedules_her_own_bucket() {
+    let lake = Lake::without_bucket(true);
+    let tenant = om::CreateVolume { volume: "beta".into(), tenant: true, ..Default::default() };
+    let assign = om::TenantUserChange::AssignUser as i32;
+    let user =
+        om::ChangeTenantUser { tenant: "beta".into(), user: "carol".into(), change: assign, ..Default::default() };
+    let bucket = om::CreateBucket { address: at("beta", "data"), owner: "carol".into(), ..Default::default() };
+    let steps = [Op::CreateVolume(tenant), Op::ChangeTenantUser(user), Op::CreateBucket(bucket)];
+    lake.expect("root", steps.map(|op| (op, true))).await;
+    let schedule = Some(om::SnapshotSchedule::new(vec![Tier { interval_ms: HOUR_MS, keep: 2 }]).unwrap());
+    let set = |bucket| om::SetSnapshotSchedule { bucket: at("beta", bucket), schedule: schedule.clone() };
+    let cases = [("data", true), ("", false)];
+    lake.expect("beta$carol", cases.map(|(bucket, expected)| (Op::SetSnapshotSchedule(set(bucket)), expected))).await;
 }
 
 #[tokio::test]

@@ -40,6 +40,10 @@ fn requests() -> Vec<Op> {
     let object = Some(om::AclObject { volume: volume(), ..Default::default() });
     let more = [
         Op::DeleteVolume(om::DeleteVolume { volume: volume() }),
+        Op::SetSnapshotSchedule(om::SetSnapshotSchedule {
+            bucket: Some(om::BucketAddress { volume: volume(), bucket: String::new() }),
+            schedule: None,
+        }),
         Op::GetAcl(om::GetAcl { object: object.clone() }),
         Op::ChangeAcl(om::ChangeAcl { object, mode: om::AclMode::Set as i32, entries: Vec::new() }),
         Op::GetUsage(om::GetUsage { volume: volume(), ..Default::default() }),

@@ -202,9 +202,10 @@ pub struct BucketRow {
     /// Whether the bucket ever had a restore. Other buckets never read [`super::shared`] or [`super::snapshot_restore`].
     #[prost(bool, tag = "48")]
     pub shares_blocks: bool,
-    /// The time at which versioning was last enabled; 0 = with the bucket's creation, or not recorded.
-    #[prost(uint64, tag = "49")]
-    pub versioned_since_ms: u64,
+    /// The times at which a bucket that has versions did not keep them, oldest first. Not recorded before layout
+    /// version 4.
+    #[prost(message, repeated, tag = "49")]
+    pub unversioned: Vec<super::key::TimeRange>,
 }
 
 impl BucketRow {
@@ -264,6 +265,26 @@ impl BucketRow {
     /// Returns the replication that the bucket was created with. It applies to uploads that do not record their own.
     pub fn initial_replication(&self) -> Replication {
         replication_of(self.former_replications.first().copied().unwrap_or(self.replication))
+    }
+
+    /// Records in `unversioned` that the versioning state changes to `to`.
+    pub fn note_versioning(&mut self, to: Versioning, now_ms: u64) {
+        /// LIMIT: ranges that are recorded. Beyond it, the oldest two are joined.
+        const RANGES_MAX: usize = 16;
+        let from = self.versioning();
+        let is_open = self.unversioned.last().is_some_and(|last| last.until_ms == u64::MAX);
+        if from == to {
+            return;
+        } else if !is_open {
+            let from_ms = if from == Versioning::Enabled { now_ms } else { 0 };
+            self.unversioned.push(super::key::TimeRange { from_ms, until_ms: u64::MAX });
+        }
+        if let Some(last) = self.unversioned.last_mut().filter(|_| to == Versioning::Enabled) {
+            last.until_ms = now_ms;
+        }
+        if self.unversioned.len() > RANGES_MAX {
+            self.unversioned[0].from_ms = self.unversioned.remove(0).from_ms;
+        }
     }
 
     /// Returns the bucket's versioning state.

@@ -22,7 +22,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–58 in use.
+/// A key or directory. Tags 1–29, 32 and 40–59 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -178,6 +178,27 @@ pub struct KeyRow {
     /// not recorded.
     #[prost(uint64, tag = "58")]
     pub replaced_by_user: u64,
+    /// If erasing a delete marker has made the version current again, the time for which that marker was the latest.
+    #[prost(message, optional, tag = "59")]
+    pub deleted_during: Option<TimeRange>,
+}
+
+/// The times from `from_ms` up to, but without, `until_ms`. Tags 1–2 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct TimeRange {
+    /// The start, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    /// The end; all bits set = none yet.
+    #[prost(uint64, tag = "2")]
+    pub until_ms: u64,
+}
+
+impl TimeRange {
+    /// Returns whether the range contains a time.
+    pub const fn contains(self, time_ms: u64) -> bool {
+        self.from_ms <= time_ms && time_ms < self.until_ms
+    }
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

@@ -158,8 +158,8 @@ pub(crate) fn update(
     }
     if let Some(versioning) = change.versioning {
         version::check_change(tx.view, &row, versioning)?;
-        if versioning == Versioning::Enabled && row.versioning() != versioning && tx.has(Feature::Restores) {
-            row.versioned_since_ms = tx.stamp.now_ms;
+        if tx.has(Feature::Restores) {
+            row.note_versioning(versioning, tx.stamp.now_ms);
         }
         row.versioning = versioning as u32;
     }

@@ -17,6 +17,7 @@ pub(crate) mod request;
 pub(crate) mod rights;
 mod sides;
 mod tally;
+mod versions;
 mod walk;
 
 #[cfg(test)]

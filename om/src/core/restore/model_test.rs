@@ -32,7 +32,7 @@ fn change(bucket: &mut Bucket, count: usize, has_snapshots: bool) {
             0..=2 => format!("put {new} {number}"),
             3 => format!("put {new}/"),
             4..=6 => format!("write {new} {}", 1 + number % 2),
-            7 => format!("append {old} {}", if number % 4 == 0 { 40 } else { 1 }),
+            7 => format!("append {old} {}", if number.is_multiple_of(4) { 40 } else { 1 }),
             8 => format!("upload {new}"),
             9 => format!("convert {old}"),
             10 => format!("mkdir {new}"),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ozone_common::id::DirectoryId;
 
-use super::sides::{Side, Sides};
+use super::sides::{Place, Side, Sides};
 use super::without_slash;
 use crate::core::CoreError;
 use crate::core::snapshots::diff::CURRENT;
@@ -64,7 +64,7 @@ impl<'a> MovesBack<'a> {
         };
         let Some(name) = name else { return Ok(None) };
         let found = row_at(view, bucket, &name, Some(sequence))?.filter(|found| found.inode() == row.inode());
-        Ok(found.map(|row| Side { name, row, is_version: false }))
+        Ok(found.map(|row| Side { name, row, place: Place::Side }))
     }
 
     /// Like [`Self::origin`], if the entry's old directory is kept.
@@ -115,7 +115,7 @@ impl<'a> MovesBack<'a> {
             let Some(name) = past::directory_at(view, bucket, current, from)? else { break false };
             if past::directory_at(view, bucket, current, to)?.as_ref() != Some(&name) {
                 let Some(row) = row_at(view, bucket, &name, Some(from))? else { break false };
-                if self.origin_if_kept(&Side { name: name.clone(), row, is_version: false })?.is_none() {
+                if self.origin_if_kept(&Side { name: name.clone(), row, place: Place::Side })?.is_none() {
                     break false;
                 }
             }

@@ -23,6 +23,7 @@ use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket, lifecycle};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::decode;
+use crate::tables::key::TimeRange;
 use crate::tables::snapshot::{Scope, SnapshotRow};
 use crate::tables::snapshot_restore::RestoreRow;
 
@@ -155,15 +156,16 @@ impl Request {
         as_of_ms: u64,
         now_ms: u64,
     ) -> Result<Option<String>, CoreError> {
-        let since_ms = bucket.created_ms.max(bucket.versioned_since_ms);
+        // Versions that were copied from another store can be older than their bucket.
+        let is_recorded =
+            |range: &TimeRange| range.contains(as_of_ms) && !(range.from_ms == 0 && bucket.has_foreign_ids);
+        let is_unversioned = bucket.unversioned.iter().any(is_recorded)
+            || bucket.versioning() == Versioning::Suspended && bucket.unversioned.is_empty()
+            || as_of_ms < bucket.created_ms && !bucket.has_foreign_ids;
         Ok(match bucket.versioning() {
             Versioning::Off => None,
-            Versioning::Suspended => Some("its versioning is suspended".to_owned()),
-            // Versions that were copied from another store can be older than their bucket.
-            Versioning::Enabled if as_of_ms < since_ms && !bucket.has_foreign_ids => {
-                Some(format!("it has kept versions only since {}", Utc::from_ms(since_ms)))
-            }
-            Versioning::Enabled => {
+            _ if is_unversioned => Some("its versioning was not enabled at that time".to_owned()),
+            _ => {
                 let applies = |prefix: &[u8]| {
                     let overlaps = |it: &RestorePath| it.path.starts_with(prefix) || prefix.starts_with(&it.path);
                     self.paths.is_empty() || self.paths.iter().any(overlaps)

@@ -175,12 +175,39 @@ fn only_versions_that_were_erased_after_the_time_come_back() {
 }
 
 #[test]
+fn a_later_snapshot_has_the_versions_that_were_erased() {
+    for earlier in ["", "snap earlier"] {
+        let mut bucket = versioned();
+        let then = bucket.steps(earlier).steps("write k 1, put j older, put j good").fixture.now_ms;
+        let contents = bucket.contents();
+        bucket.steps("snap later, erase k, erase j, put j bad").restore(&as_of(then));
+        bucket.steps("drop later").settle();
+        assert_eq!(bucket.contents(), contents);
+    }
+}
+
+#[test]
+fn a_key_stays_deleted_at_a_time_although_its_marker_was_erased() {
+    let mut bucket = versioned();
+    let present = bucket.steps("put k 1").fixture.now_ms;
+    let Ok(om::om_response::Op::KeyDeleted(marker)) = bucket.step("del k") else { panic!("no marker") };
+    let deleted = bucket.fixture.now_ms;
+    let (version, conditions) = (VersionId::parse(&marker.version), Conditions::default());
+    let erase = DeleteKey { address: at(), key: name(b"k"), version, conditions, must_exist: false, bypass: false };
+    bucket.run(Command::DeleteKey(erase)).unwrap();
+    let changes = |time| bucket.plan(&as_of(time)).unwrap().counts.unwrap().deleted;
+    assert_eq!([present, deleted, bucket.fixture.now_ms].map(changes), [0, 1, 0]);
+}
+
+#[test]
 fn a_time_that_the_versions_do_not_cover_is_refused() {
     let refusal = |bucket: &Bucket, time| bucket.plan(&as_of(time)).unwrap_err().message;
     let mut bucket = Bucket::new(1, Layout::ObjectStore);
     let unversioned = bucket.steps("put k 1").fixture.now_ms;
     bucket.steps("put k 2").update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
-    assert!(refusal(&bucket, unversioned).contains("it has no snapshots, and it has kept versions only since"));
+    assert!(
+        refusal(&bucket, unversioned).ends_with("it has no snapshots, and its versioning was not enabled at that time")
+    );
 
     let then = bucket.fixture.now_ms;
     let rule = om::lifecycle::Rule { noncurrent_days: 2, ..Default::default() };
@@ -193,7 +220,12 @@ fn a_time_that_the_versions_do_not_cover_is_refused() {
     assert!(refusal(&bucket, then).ends_with("a lifecycle rule deletes its versions after 2 days"));
 
     bucket.update(BucketChange { versioning: Some(Versioning::Suspended), ..BucketChange::default() });
-    assert!(refusal(&bucket, bucket.fixture.now_ms).ends_with("its versioning is suspended"));
+    let suspended = bucket.fixture.now_ms;
+    bucket.update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
+    assert!(refusal(&bucket, suspended).ends_with("its versioning was not enabled at that time"));
+    for time in [suspended - 1, suspended + 1] {
+        assert_eq!(bucket.plan(&as_of(time)).unwrap().source.unwrap().versions_as_of_ms, time);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::Restore;
 use super::change::{Change, Kind};
-use super::sides::Side;
+use super::sides::{Place, Side};
 use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
 use crate::core::identity::acl::owner_of;
 use crate::core::permissions::{self, Extent, Permissions};
@@ -131,14 +131,15 @@ impl Checks<'_> {
             return Ok(());
         }
         let mut lookup = om::LookupKey { bucket: self.bucket(), ..Default::default() };
-        if source.is_version {
+        if source.place == Place::Version {
             lookup.key = source.name.clone();
             lookup.version = VersionId::of(&source.row).to_string();
             return self.check(&Op::LookupKey(lookup)).map(drop);
         }
         // The snapshot and its directory may have been renamed.
         let scope = restore.scope();
-        let name = scope.at(self.context.0, restore.row.snapshot)?.map(|(name, _)| name);
+        let sequence = if let Place::OtherSnapshot(other) = source.place { other } else { restore.row.snapshot };
+        let name = scope.at(self.context.0, sequence)?.map(|(name, _)| name);
         let found = directory_path(self.context.0, scope.bucket, scope.directory, u64::MAX)?.zip(name);
         let (directory, name) = found.ok_or_else(|| Error::new(ErrorCode::SnapshotNotFound, "its snapshot is gone"))?;
         let top = path.path.get(restore.row.directory_length as usize..).unwrap_or_default();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::id::DirectoryId;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::{Read, prefix_end};
+use ozone_kvstore::{Table, prefix_end};
 use ozone_proto::om::v1::RestorePath;
 
 use super::changed::Names;
@@ -52,8 +52,18 @@ pub(super) struct Side {
     /// Its name in the table `key`.
     pub name: Bytes,
     pub row: KeyRow,
-    /// Whether it is read as a version, and not from a snapshot.
-    pub is_version: bool,
+    pub place: Place,
+}
+
+/// Where the row of an entry is read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Place {
+    /// In the snapshot of its side.
+    Side,
+    /// Among the key's versions.
+    Version,
+    /// In this snapshot, because the version was erased.
+    OtherSnapshot(u64),
 }
 
 /// The entries that both sides have at one path.
@@ -113,7 +123,7 @@ impl Sides<'_> {
         let as_directory = self.restore.has_directories().then(|| [name, b"/"].concat());
         for name in [name.to_vec()].into_iter().chain(as_directory) {
             if let Some(row) = row_at(self.view, self.restore.bucket_id(), &name, as_of)? {
-                return Ok(Some(Side { name: name.into(), row, is_version: false }));
+                return Ok(Some(Side { name: name.into(), row, place: Place::Side }));
             }
         }
         Ok(None)
@@ -122,48 +132,6 @@ impl Sides<'_> {
     fn source_entry(&self, name: &[u8]) -> Result<Option<Side>, CoreError> {
         let shown = self.restore.snapshot().map(|snapshot| self.entry(name, Some(snapshot))).transpose()?;
         self.with_version(name, shown.flatten())
-    }
-
-    /// Replaces what the snapshot shows by the key's version at the restore's time, if that is newer.
-    fn with_version(&self, name: &[u8], shown: Option<Side>) -> Result<Option<Side>, CoreError> {
-        let Restore { row, before, .. } = self.restore;
-        if row.source.versions_as_of_ms == 0 {
-            return Ok(shown);
-        }
-        let id = self.restore.bucket_id();
-        let existed = |version: &KeyRow| {
-            version.age_start_ms() <= row.source.versions_as_of_ms && before.is_none_or(|id| version.generation < id)
-        };
-        let mut found = key::get(self.view, id, name)?.filter(existed).map(version::VersionRow::current);
-        if found.is_none() {
-            let rows = self.view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)?;
-            let mut versions = version::visible(rows);
-            found = versions.find(|it| it.as_ref().map_or(true, |it| it.row.iter().any(existed))).transpose()?;
-        }
-        let generation = |found: &version::VersionRow| found.row.as_ref().map_or(0, |row| row.generation);
-        let shown = match shown {
-            Some(it) if found.as_ref().map_or(0, generation) < it.row.generation && self.was_erased(&it)? => None,
-            shown => shown,
-        };
-        let shown_generation = shown.as_ref().map_or(0, |shown| shown.row.generation);
-        Ok(match found.filter(|found| generation(found) > shown_generation) {
-            None => shown,
-            Some(marker) if marker.is_marker() => None,
-            Some(found) => Some(Side { name: Bytes::copy_from_slice(name), row: found.into_row(), is_version: true }),
-        })
-    }
-
-    /// Returns whether a version that the snapshot shows had been erased by the restore's time.
-    fn was_erased(&self, Side { name, row, .. }: &Side) -> Result<bool, CoreError> {
-        let until_ms = self.restore.row.source.versions_as_of_ms;
-        let rows = past::prefix(self.restore.bucket_id(), name);
-        for entry in self.view.scan_prefix(past::TABLE, &rows, Bound::Unbounded)? {
-            let past: past::PastRow = decode(past::TABLE, entry?.1)?;
-            if past.erased_ms != 0 && past.row.is_some_and(|erased| erased.generation == row.generation) {
-                return Ok(past.erased_ms <= until_ms);
-            }
-        }
-        Ok(false)
     }
 
     pub fn pair(&self, level: &Level, part: Bytes) -> Result<Pair, CoreError> {
@@ -216,7 +184,7 @@ impl Sides<'_> {
             root.attributes = snapshot.root_attributes;
         }
         if path.is_empty() {
-            return Ok((Some(Side { name: Bytes::new(), row: root, is_version: false }), Vec::new(), 0));
+            return Ok((Some(Side { name: Bytes::new(), row: root, place: Place::Side }), Vec::new(), 0));
         }
         let parts = Path::parse(path)?;
         let ancestors = resolve_directories(self.view, bucket, &parts.ancestors, as_of)?;
@@ -240,14 +208,16 @@ impl Sides<'_> {
         let restore = self.restore;
         Ok(restore.snapshot().is_some() && self.has_keys(prefix, restore.snapshot())?
             || restore.row.source.versions_as_of_ms != 0
-                && (self.has_keys(prefix, None)? || !self.versioned_parts(prefix, None)?.is_empty()))
+                && (self.has_keys(prefix, None)?
+                    || !self.earlier_parts(version::TABLE, prefix, None)?.is_empty()
+                    || !self.earlier_parts(past::TABLE, prefix, None)?.is_empty()))
     }
 
     /// Returns the next entries of one side that follow the part `after`.
     fn list(&self, prefix: &[u8], after: Option<&Bytes>, as_of: AsOf) -> Result<Vec<(Bytes, Side)>, CoreError> {
         let id = self.restore.bucket_id();
         let side =
-            |name: Bytes, end: usize, row| (name.slice(prefix.len()..end), Side { name, row, is_version: false });
+            |name: Bytes, end: usize, row| (name.slice(prefix.len()..end), Side { name, row, place: Place::Side });
         if !self.restore.has_directories() {
             let after = after.map(|after| [prefix, after].concat());
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -260,12 +230,12 @@ impl Sides<'_> {
         rows.map(|(name, row)| Ok(side(name.clone(), without_slash(&name).len(), decode(key::TABLE, row)?))).collect()
     }
 
-    /// Returns the parts of the next rows in the table `version`. A key with several rows is repeated.
-    fn versioned_parts(&self, prefix: &[u8], after: Option<&Bytes>) -> Result<Vec<Bytes>, CoreError> {
+    /// Returns the parts of the next rows in the table `version` or `past`. A key with several rows is repeated.
+    fn earlier_parts(&self, table: Table, prefix: &[u8], after: Option<&Bytes>) -> Result<Vec<Bytes>, CoreError> {
         let id = self.restore.bucket_id();
         let start = after.and_then(|after| prefix_end(&past::prefix(id, &[prefix, after].concat())));
         let from = start.as_deref().map_or(Bound::Unbounded, Bound::Included);
-        let rows = scan_from(self.view, version::TABLE, &past::partial_name_prefix(id, prefix), from)?;
+        let rows = scan_from(self.view, table, &past::partial_name_prefix(id, prefix), from)?;
         rows.take(BATCH_MAX).map(|entry| Ok(past::split(&entry?.0)?.0.slice(prefix.len()..))).collect()
     }
 
@@ -288,7 +258,8 @@ impl Sides<'_> {
             }
             if restore.row.source.versions_as_of_ms != 0 {
                 let current = self.list(prefix, after, None)?.into_iter().map(|(part, _)| part).collect();
-                for parts in [current, self.versioned_parts(prefix, after)?] {
+                let [versions, erased] = [version::TABLE, past::TABLE].map(|it| self.earlier_parts(it, prefix, after));
+                for parts in [current, versions?, erased?] {
                     ends.extend(parts.get(BATCH_MAX - 1).cloned());
                     parts.into_iter().for_each(|part| _ = pairs.entry(part).or_default());
                 }
@@ -316,9 +287,14 @@ impl Sides<'_> {
     pub fn reread(&self, side: &Side) -> Result<KeyRow, CoreError> {
         let id = self.restore.bucket_id();
         let generation = side.row.generation;
-        let found = match side.is_version {
-            false => row_at(self.view, id, &side.name, self.restore.snapshot())?,
-            true => match key::get(self.view, id, &side.name)?.filter(|row| row.generation == generation) {
+        let found = match side.place {
+            Place::Side => row_at(self.view, id, &side.name, self.restore.snapshot())?,
+            // The data of a deleted snapshot is not retained, even if its rows still are.
+            Place::OtherSnapshot(sequence) => match Scope::root(id).at(self.view, sequence)? {
+                Some(_) => row_at(self.view, id, &side.name, Some(sequence))?,
+                None => None,
+            },
+            Place::Version => match key::get(self.view, id, &side.name)?.filter(|row| row.generation == generation) {
                 Some(current) => Some(current),
                 None => version::get(self.view, id, &side.name, generation)?.and_then(|version| version.row),
             },

@@ -408,6 +408,7 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         since: 0,
         rewritten: 0,
         replaced_by_user: 0,
+        deleted_during: None,
         implicit: false,
         lease: 0,
         last_lease: 0,

@@ -31,7 +31,7 @@ use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address, find_bucket};
 use crate::core::{CoreError, NamespaceView, StrictLevel, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, TimeRange};
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{Feature, decode, encode, open, past};
 
@@ -365,23 +365,27 @@ impl Tx<'_> {
             }
             deleted.push(Ok(reply));
         }
-        if !latest.is_some_and(|row| deleted_generations.contains(&row.generation)) {
+        let Some(latest) = latest.filter(|row| deleted_generations.contains(&row.generation)) else {
             return Ok(deleted);
-        }
+        };
         if let Some(row) = &current {
             self.batch.delete(key::TABLE, key::key(id, name));
             self.retire_entry(id, &location, row)?;
         }
-        self.reveal_newest(id, &location, &deleted_generations)?;
+        let marker = TimeRange { from_ms: latest.age_start_ms(), until_ms: self.stamp.now_ms };
+        let marker = (current.is_none() && self.has(Feature::Restores)).then_some(marker);
+        self.reveal_newest(id, &location, &deleted_generations, marker)?;
         Ok(deleted)
     }
 
-    /// Makes a key's newest version that is neither hidden nor `deleted` its latest.
+    /// Makes a key's newest version that is neither hidden nor `deleted` its latest. `marker` is the lifetime of the
+    /// delete marker that was the latest, if one was.
     pub(super) fn reveal_newest(
         &mut self,
         bucket: BucketId,
         location: &EntryLocation,
         deleted: &BTreeSet<u64>,
+        marker: Option<TimeRange>,
     ) -> Result<(), CoreError> {
         let view = self.view;
         let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, &location.name), Bound::Unbounded)?;
@@ -394,7 +398,8 @@ impl Tx<'_> {
                 let row = next.into_row();
                 self.remove_version_row(bucket, &location.name, &row)?;
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
-                self.put_entry(bucket, location, &KeyRow { since: self.stamp.sequence, ..row })?;
+                let row = KeyRow { since: self.stamp.sequence, deleted_during: marker.or(row.deleted_during), ..row };
+                self.put_entry(bucket, location, &row)?;
             }
             break;
         }

@@ -132,11 +132,16 @@ declare! { |r|
         native: access::root(&r.bucket, Right::List, Stat),
     }
     // The command admits only the owner. A schedule deletes its snapshots.
-    SetSnapshotSchedule = "SET_SNAPSHOT_SCHEDULE", Change, Unrestricted, bucket_or_volume(&r.bucket), NO_LIST => {
-        s3: needs::unless_volume(&r.bucket)?.map(|needs| {
-            needs.veto(A::PutBucketVersioning, Target::Bucket).veto(A::DeleteObjectVersion, needs::key(&Bytes::new()))
-        }),
+    SetVolumeSchedule(om::SetSnapshotSchedule) = "SET_SNAPSHOT_SCHEDULE", Change, Unrestricted,
+        bucket_or_volume(&r.bucket), NO_LIST => {
+        s3: None,
         native: access::volume_or(&r.bucket, access::owned_content),
+    }
+    SetSnapshotSchedule = "SET_SNAPSHOT_SCHEDULE", Change, User, bucket(&r.bucket), NO_LIST => {
+        s3: needs::bucket(&r.bucket)?
+            .veto(A::PutBucketVersioning, Target::Bucket)
+            .veto(A::DeleteObjectVersion, needs::key(&Bytes::new())),
+        native: access::owned_content(&r.bucket),
     }
     GetSnapshotSchedule = "GET_SNAPSHOT_SCHEDULE", Read, User, bucket_or_volume(&r.bucket), NO_LIST => {
         s3: needs::unless_volume(&r.bucket)?.map(|needs| needs.grant(A::ListBucket, snapshot_listing(""))),
