@@ -27,6 +27,11 @@ class TreeBucket(FlatBucket):
     def full(self, path):
         return f"{self.address}/{path}"
 
+    def pick(self, accepts=lambda entry: True):
+        """Spares the trash's own directories. Nothing can be moved into a trash that another user owns."""
+        paths = sorted(path for path, entry in self.state.items() if accepts(entry) and path not in ancestors(TRASH))
+        return self.random.choice(paths) if paths else None
+
     def own_path(self):
         return self.pick(lambda entry: entry.owner == OWNER)
 
@@ -36,10 +41,8 @@ class TreeBucket(FlatBucket):
 
     def new_path(self):
         """Returns a free path in an existing directory."""
-        parents = [
-            "",
-            *sorted(f"{path}/" for path, it in self.state.items() if it.is_directory and path.count("/") < 3),
-        ]
+        directories = {path for path, it in self.state.items() if it.is_directory and path.count("/") < 3}
+        parents = ["", *sorted(f"{path}/" for path in directories - set(ancestors(TRASH)))]
         free = [parent + name for parent in parents for name in NAMES if parent + name not in self.state]
         return self.random.choice(free) if free else f"n{self.random.getrandbits(32)}"
 
@@ -51,9 +54,8 @@ class TreeBucket(FlatBucket):
         key = path = self.new_path()
         group, changes = self.group_for(path), {}
         if self.random.random() < 0.3:
-            # The missing parent is created. A user's trash is private.
-            mode = 0o700 if ancestors(path) == [".Trash"] else 0o755
-            key, changes = f"{path}/a", {path: Entry(None, OWNER, group=group, mode=mode)}
+            # The missing parent is created.
+            key, changes = f"{path}/a", {path: Entry(None, OWNER, group=group, mode=0o755)}
         return self.update(changes | {key: replace(self.write(key), group=group, mode=0o644)})
 
     def create(self, path=None):

@@ -14,6 +14,7 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::acl::AclRow;
 use super::key::{AttributesRow, KeyRow, Pair, replication_of};
+use super::time_range::TimeRange;
 
 /// The table of buckets.
 pub const TABLE: Table = Table("bucket");
@@ -205,7 +206,7 @@ pub struct BucketRow {
     /// The times at which a bucket that has versions did not keep them, oldest first. Not recorded before layout
     /// version 4.
     #[prost(message, repeated, tag = "49")]
-    pub unversioned: Vec<super::key::TimeRange>,
+    pub unversioned: Vec<TimeRange>,
 }
 
 impl BucketRow {
@@ -277,7 +278,7 @@ impl BucketRow {
             return;
         } else if !is_open {
             let from_ms = if from == Versioning::Enabled { now_ms } else { 0 };
-            self.unversioned.push(super::key::TimeRange { from_ms, until_ms: u64::MAX });
+            self.unversioned.push(TimeRange { from_ms, until_ms: u64::MAX });
         }
         if let Some(last) = self.unversioned.last_mut().filter(|_| to == Versioning::Enabled) {
             last.until_ms = now_ms;

@@ -17,6 +17,7 @@ use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
+use super::time_range::TimeRange;
 use super::upload::UploadId;
 
 /// The table of keys and directories.
@@ -181,24 +182,6 @@ pub struct KeyRow {
     /// If erasing a delete marker has made the version current again, the time for which that marker was the latest.
     #[prost(message, optional, tag = "59")]
     pub deleted_during: Option<TimeRange>,
-}
-
-/// The times from `from_ms` up to, but without, `until_ms`. Tags 1–2 in use.
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub struct TimeRange {
-    /// The start, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "1")]
-    pub from_ms: u64,
-    /// The end; all bits set = none yet.
-    #[prost(uint64, tag = "2")]
-    pub until_ms: u64,
-}
-
-impl TimeRange {
-    /// Returns whether the range contains a time.
-    pub const fn contains(self, time_ms: u64) -> bool {
-        self.from_ms <= time_ms && time_ms < self.until_ms
-    }
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

@@ -35,6 +35,7 @@ pub mod site;
 pub mod snapshot;
 pub mod snapshot_restore;
 pub mod statistics;
+pub mod time_range;
 pub mod upload;
 pub mod usage;
 pub mod value;

@@ -1,5 +1,7 @@
 //! Converts the fields of rows to JSON.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId};
 use serde_json::Value;
@@ -26,6 +28,7 @@ convert! {
     bool: Clone::clone;
     u16: Clone::clone;
     i32: Clone::clone;
+    i64: Clone::clone;
     u32: Clone::clone;
     u64: Clone::clone;
     f64: Clone::clone;
@@ -44,6 +47,12 @@ impl<T: ToJson> ToJson for Option<T> {
 impl<T: ToJson> ToJson for Vec<T> {
     fn to_json(&self) -> Value {
         self.iter().map(T::to_json).collect()
+    }
+}
+
+impl<T: ToJson> ToJson for BTreeMap<u64, T> {
+    fn to_json(&self) -> Value {
+        self.iter().map(|(key, value)| (key.to_string(), value.to_json())).collect()
     }
 }
 

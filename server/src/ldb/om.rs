@@ -1,15 +1,17 @@
 //! Decodes the OM's rows (docs/internals/formats/om-rows.md).
 
 use ozone_client::proto::consensus::v1::LogMark;
+use ozone_client::proto::om::v1::snapshot_schedule::Tier;
 use ozone_client::proto::om::v1::{
-    Author, BucketAddress, ClusterReport, CrcFormat, KeptSnapshot, MirrorRound, Remote, S3Acl, S3Grant, SitePartner,
-    SiteProgress, SiteRole, Unshared,
+    Author, BucketAddress, ClusterReport, CrcFormat, KeptSnapshot, MirrorRound, Remote, RestoreChange, RestoreCounts,
+    RestorePath, RestoreSource, S3Acl, S3Grant, SitePartner, SiteProgress, SiteRole, SnapshotSchedule, Unshared,
 };
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, cluster_pair, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle,
-    meta, open, part, past, pinned, secret, setting, site, snapshot, upload, usage, version, volume, work,
+    meta, open, part, past, pinned, schedule, secret, setting, shared, site, snapshot, snapshot_restore, time_range,
+    upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -19,6 +21,7 @@ use super::json::{Decoded, ToJson, number, rows, text};
 rows! {
     volume::VolumeRow {
         owner created_ms modified_ms bucket_count quota_buckets acl tenant admin_quota_bytes admin_quota_buckets creator
+        snapshot_schedule
     }
     volume::VolumeUsageRow { used quota }
     acl::AclRow { kind name rights default }
@@ -30,7 +33,7 @@ rows! {
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
         lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links
-        is_searched_for_fragments;
+        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
@@ -39,8 +42,9 @@ rows! {
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
-        access_changed_epoch
+        access_changed_epoch restored_from replaced_by_user deleted_during
     }
+    time_range::TimeRange { from_ms until_ms }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
     key::ExtendedRow { name; text value }
@@ -54,16 +58,33 @@ rows! {
     S3Grant { grantee user permission }
     version::VersionRow { row removed }
     version::AssignedId { after random }
-    past::PastRow { row removed shares_data replaced_slices }
+    past::PastRow { row removed shares_data replaced_slices erased_ms }
     past::DirectoryRow { removed; text name }
     upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
     part::PartRow { length modified_ms md5 slices checksum salt overhead has_fallback }
     part::RunRow { first_part count offset stored_offset length stored_length generation }
-    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed bytes replicated_bytes }
+    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed bytes replicated_bytes origin is_protected }
     snapshot::ScopeRow { held_bytes }
     snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
     snapshot::MoveRow { ; text from to }
     snapshot::DeletedSnapshotRow { bucket sequence is_indexed; text cursor released }
+    SnapshotSchedule { tiers is_protected }
+    Tier { interval_ms keep }
+    schedule::ScheduleRow { tiers expired }
+    schedule::TierRow { interval_ms slots }
+    schedule::Slot { period snapshot }
+    snapshot_restore::RestoreRow {
+        paths source snapshot directory directory_length author always_checks_acls new_owner started_ms is_indexed
+    }
+    snapshot_restore::ProgressRow { state pass position steps planned done skipped ended_ms error snapshot user }
+    snapshot_restore::Position { index stage; text name }
+    snapshot_restore::Tally { counts bucket directories }
+    snapshot_restore::Growth { names bytes }
+    RestorePath { keep_new overwrite is_prefix; text path to }
+    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms }
+    RestoreCounts { created replaced updated renamed deleted bytes }
+    RestoreChange { action length cause; text path from }
+    shared::SharedRow { extra_owners bytes }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
     open::StreamRow { gateway writer block offset epoch process }
     open::HolderRow { renewed_ms files }
@@ -126,7 +147,7 @@ rows! {
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
         under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib children snapshot_bytes
-        admin_quota_bytes admin_quota_names hidden_versions hidden_bytes
+        admin_quota_bytes admin_quota_names hidden_versions hidden_bytes shared_bytes
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     pinned::Window { from through }
@@ -221,6 +242,11 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         snapshot::HELD => ("bucket snapshot", as_text),
         snapshot::RETAINED => ("bucket snapshot sequence", as_text),
         snapshot::DELETED => ("sequence", message::<snapshot::DeletedSnapshotRow>),
+        schedule::TABLE => ("bucket", message::<schedule::ScheduleRow>),
+        snapshot_restore::TABLE => ("bucket restore", message::<snapshot_restore::RestoreRow>),
+        snapshot_restore::PROGRESS => ("bucket restore", message::<snapshot_restore::ProgressRow>),
+        snapshot_restore::SKIPPED => ("bucket restore number", message::<RestoreChange>),
+        shared::TABLE => ("bucket block", message::<shared::SharedRow>),
         open::TABLE => ("bucket lease", message::<open::OpenRow>),
         open::HOLDERS => ("", message::<open::HolderRow>),
         grant::TABLE => ("grant", message::<grant::GrantRow>),

@@ -104,7 +104,11 @@ pub(crate) fn admit(
     if user.is_none() {
         return Ok(());
     }
-    let restore = request.resolve(view, settings, caller)?;
+    let restore = match request.resolve(view, settings, caller) {
+        // Only the command may refuse this, because a retried call would find its own restore in the way.
+        Err(CoreError::Rejected(_)) => return Ok(()),
+        resolved => resolved?,
+    };
     let caller = rights::in_restore(caller.clone());
     let permissions = rights::listing(view, settings, &caller, (request.address(), &restore.bucket))?;
     let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };

@@ -23,9 +23,9 @@ use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket, lifecycle};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::decode;
-use crate::tables::key::TimeRange;
 use crate::tables::snapshot::{Scope, SnapshotRow};
 use crate::tables::snapshot_restore::RestoreRow;
+use crate::tables::time_range::TimeRange;
 
 /// LIMIT: paths of one restore.
 pub(crate) const PATHS_MAX: usize = 100;

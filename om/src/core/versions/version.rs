@@ -31,7 +31,8 @@ use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address, find_bucket};
 use crate::core::{CoreError, NamespaceView, StrictLevel, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow, TimeRange};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::time_range::TimeRange;
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{Feature, decode, encode, open, past};
 
