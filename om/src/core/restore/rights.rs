@@ -107,8 +107,7 @@ impl Checks<'_> {
             }
             Kind::Delete { .. } => self.delete(),
             Kind::Hide { before: Some(before), .. } if !before.implicit => self.delete(),
-            Kind::Hide { .. } => return Ok(None),
-            Kind::Skip { cause, .. } => Err(Error::new(ErrorCode::PermissionDenied, cause).into()),
+            Kind::Hide { .. } | Kind::Skip { .. } => return Ok(None),
         };
         checked.map(Some)
     }
