@@ -443,8 +443,10 @@ def test_a_restored_primary_that_continues_undoes_no_revocation_until_a_resync(s
     east.s3(alice).put_object(**where, Body=b"z")
     for path in ("/", "shared"):
         west.run(f"site demote {path} --force")
-    wait_for("east continues", lambda: bob.get_object(**where)["Body"].read(), expected=b"z")
+    # A copy's ACL follows its data, so only the bucket's owner can read it at once.
+    wait_for("east continues", lambda: west.s3(alice).get_object(**where)["Body"].read(), expected=b"z")
     east.json("site status --wait")
+    assert bob.get_object(**where)["Body"].read() == b"z"
     assert is_refused(bob.get_object, **where, VersionId=version)
     east.run("site resync shared")
     east.json("site status --wait")
