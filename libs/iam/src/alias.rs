@@ -62,7 +62,7 @@ impl Aliases {
 
     /// Like [`Self::of`], without the suffixes of O3 0.2.0. Any trailing digit can be one of those, so a path such as
     /// `day=20270104/part-00001` has too many aliases to check all entries of a directory.
-    pub fn of_current(path: &[u8], action: Action, names: Option<BucketNames<'_>>) -> Self {
+    pub fn with_time_suffixes(path: &[u8], action: Action, names: Option<BucketNames<'_>>) -> Self {
         Self::with_suffixes(path, action, names, &(SUFFIX_DIGITS..=SUFFIX_DIGITS))
     }
 
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_current_suffix_is_a_time() {
         let path = b".Trash/u/Current/day=2027010411800000000000/part-00001";
-        let originals = Aliases::of_current(path, Action::GetObject, Some(NAMES)).originals;
+        let originals = Aliases::with_time_suffixes(path, Action::GetObject, Some(NAMES)).originals;
         assert_eq!(originals, [&b"day=2027010411800000000000/part-00001"[..], b"day=202701041/part-00001"]);
     }
 

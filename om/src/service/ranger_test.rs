@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ozone_common::ErrorCode;
+use ozone_kvstore::Batch;
 use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op, om_response::Op as Reply};
 use prost::Message;
 use serde_json::{Value, json};
@@ -14,7 +15,8 @@ use crate::RangerSource;
 use crate::background::ranger::Service;
 use crate::core::permissions::TREE_PATHS_MAX;
 use crate::log::Log;
-use crate::tables::ranger;
+use crate::tables::bucket::{self, BucketRow};
+use crate::tables::{encode, ranger};
 
 const RWX: &str = "read write execute";
 const OZONE_ALL: &str = "read write create list delete";
@@ -345,6 +347,31 @@ async fn a_suffix_in_the_trash_takes_no_file_from_under_a_deny() {
         (rename(trashed, "data/secret"), false),
     ];
     lake.expect("bob", cases).await;
+}
+
+#[tokio::test]
+async fn a_deny_covers_the_suffixes_of_release_0_2_wherever_a_bucket_can_have_them() {
+    let (old, hidden) =
+        (".Trash/bob/Current/data/secret4711/pay", ".snapshot/s/.Trash/bob/Current/data/secret4711/pay");
+    let policies = [allow("bob", RWX, "/"), deny("bob", "read", "/data/secret")];
+    let Bound { lake, .. } = &Bound::new("hdfs", &policies).await;
+    // In a new bucket, the number is a part of the name.
+    lake.expect("bob", [(put(old), true), (get(old), true)]).await;
+
+    let store = &lake.0.om.shared.log.store;
+    let row = bucket::get(&**store, "s3v", "lake").unwrap().unwrap();
+    let mut rows = Batch::default();
+    rows.put(bucket::TABLE, bucket::key("s3v", "lake"), encode(&BucketRow { has_only_time_suffixes: false, ..row }));
+    store.write(&rows).unwrap();
+    lake.run("root", bind("", false)).await.unwrap();
+    lake.expect("bob", [(get(old), false), (rename(".Trash/bob/Current/data", "mine"), false)]).await;
+
+    lake.expect("root", [snapshot(), remove(".Trash", false), bind("", false)].map(|op| (op, true))).await;
+    lake.expect("bob", [(get(".snapshot/s/data/b"), true), (get(hidden), false)]).await;
+
+    let delete = Op::DeleteSnapshot(om::DeleteSnapshot { bucket: self::lake(), name: "s".into() });
+    lake.expect("root", [delete, bind("", false)].map(|op| (op, true))).await;
+    lake.expect("bob", [(put(old), true), (get(old), true)]).await;
 }
 
 #[tokio::test]

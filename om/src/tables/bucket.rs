@@ -210,6 +210,9 @@ pub struct BucketRow {
     /// The Ranger service whose policies apply.
     #[prost(message, optional, tag = "50")]
     pub ranger: Option<ozone_proto::om::v1::RangerBinding>,
+    /// Whether no name in the bucket's trash, or in a snapshot of it, can have the suffix that release 0.2.0 appended.
+    #[prost(bool, tag = "51")]
+    pub has_only_time_suffixes: bool,
 }
 
 impl BucketRow {

@@ -59,7 +59,7 @@ pub enum Feature {
     /// `schedule`, `snapshot_restore` and `shared`, with their fields in other rows. Earlier builds would free a shared
     /// block with its first owner.
     Restores,
-    /// `ranger` and `bucket::BucketRow::ranger`. Earlier builds would ignore the policies.
+    /// `ranger`, with its fields in `bucket::BucketRow`. Earlier builds would ignore the policies.
     Ranger,
 }
 

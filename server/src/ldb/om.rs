@@ -34,7 +34,8 @@ rows! {
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
         lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links
-        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger;
+        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger
+        has_only_time_suffixes;
         text index_cursor statistics_cursor
     }
     key::KeyRow {

@@ -79,6 +79,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         has_statistics: tx.has(Feature::Statistics),
         is_surveyed: tx.has(Feature::Work),
         is_searched_for_fragments: tx.has(Feature::Fragments),
+        has_only_time_suffixes: tx.has(Feature::Ranger),
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),

@@ -102,6 +102,14 @@ pub(crate) fn record_link(tx: &mut Tx<'_>, address: &Address, path: &KeyName) ->
     tx.put_bucket(&bucket)
 }
 
+/// Returns whether a bucket can show entries that an OM has moved to its trash so far, or that another site's OM moves.
+pub(crate) fn may_have_entries(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
+    Ok(bucket.layout() == Layout::FileSystemOptimized
+        && (bucket.last_snapshot != 0
+            || bucket.site.is_some_and(|role| role.receives())
+            || is_directory(view, bucket, &KeyName::new(TRASH)?)?))
+}
+
 fn home_name(caller: &Caller) -> String {
     if caller.cleans_table { PURGED_HOME.to_owned() } else { trash_home(&caller.user) }
 }

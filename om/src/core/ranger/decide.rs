@@ -50,6 +50,7 @@ struct BoundBucket {
     address: Address,
     binding: RangerBinding,
     has_directories: bool,
+    has_only_time_suffixes: bool,
     trash_links: Vec<String>,
 }
 
@@ -127,6 +128,7 @@ impl<'a> Ranger<'a> {
             address: address.clone(),
             binding: binding.clone(),
             has_directories: bucket.layout() == Layout::FileSystemOptimized,
+            has_only_time_suffixes: bucket.has_only_time_suffixes,
             trash_links: bucket.trash_links.clone(),
         });
         Ok(Some(Self { caller, call, engine, digest, bucket }))
@@ -153,6 +155,13 @@ impl<'a> Ranger<'a> {
         let BoundBucket { address: Address { volume, bucket }, trash_links: links, has_directories, .. } =
             &*self.bucket;
         has_directories.then(|| BucketNames { volume: volume.as_str(), bucket: bucket.as_str(), links })
+    }
+
+    fn aliases(&self, path: &[u8], action: Action) -> Aliases {
+        match self.bucket.has_only_time_suffixes {
+            true => Aliases::with_time_suffixes(path, action, self.names()),
+            false => Aliases::of(path, action, self.names()),
+        }
     }
 
     /// Returns the path that the policies of an `hdfs` service use.
@@ -201,7 +210,7 @@ impl<'a> Ranger<'a> {
 
     /// Asks about the entry at `path`, under all its names.
     pub fn ask(&self, path: &[u8], owner: &str, access: Access) -> Answer<'a> {
-        let Aliases { live, originals, unmounted } = Aliases::of_current(path, action_of(access), self.names());
+        let Aliases { live, originals, unmounted } = self.aliases(path, action_of(access));
         let ask_alias = |alias: &[u8]| {
             let answer = self.ask_name(alias, owner, access);
             Answer { alias: answer.alias.or_else(|| Some(alias.to_vec())), ..answer }
@@ -240,7 +249,7 @@ impl<'a> Ranger<'a> {
     /// Returns the directories whose policies decide on the entries below `directory`: the one that can allow, and the
     /// others that can restrict.
     fn regions(&self, directory: &[u8], access: Access) -> (Vec<u8>, Vec<Vec<u8>>) {
-        let Aliases { live, originals, unmounted } = Aliases::of_current(directory, action_of(access), self.names());
+        let Aliases { live, originals, unmounted } = self.aliases(directory, action_of(access));
         let mut others = Vec::from_iter(live.is_some().then(|| directory.to_vec()));
         let live = live.unwrap_or_else(|| directory.to_vec());
         match self.names().filter(|_| action_of(access) != Action::PutObject && may_contain_trash(&live)) {
@@ -296,7 +305,7 @@ impl<'a> Ranger<'a> {
 
     /// Returns whether a move to `to` keeps the denies of `from`, which it also does if the name gets a suffix.
     pub fn keeps_denies(&self, from: &[u8], to: &[u8]) -> bool {
-        let originals = Aliases::of_current(to, Action::GetObject, self.names()).originals;
+        let originals = self.aliases(to, Action::GetObject).originals;
         self.keeps_name(from, to) || deleter_of(to).is_some() && originals.iter().any(|original| original == from)
     }
 

@@ -22,6 +22,7 @@ pub(crate) use self::call::Engines;
 pub use self::call::RangerCall;
 pub(crate) use self::decide::{Answer, Ranger};
 use super::command::Address;
+use super::directories::trash;
 use super::identity::tenant;
 use super::transaction::{Tx, find_bucket_or_link};
 use super::{CoreError, StrictLevel, empty_response};
@@ -82,7 +83,8 @@ pub(super) fn run(tx: &mut Tx<'_>, command: RangerCommand) -> Result<Op, CoreErr
             if row.link.is_some() {
                 return Err(refusal(format!("`{address}` is a link, for which the binding of its source applies")));
             }
-            tx.put_bucket(&BucketRow { ranger, ..row })?;
+            let has_only_time_suffixes = row.has_only_time_suffixes || !trash::may_have_entries(tx.view, &row)?;
+            tx.put_bucket(&BucketRow { ranger, has_only_time_suffixes, ..row })?;
         }
     }
     Ok(empty_response())

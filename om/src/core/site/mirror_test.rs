@@ -241,6 +241,12 @@ fn a_promoted_mirror_has_the_tree_of_one_moment_and_the_old_primary_keeps_its_ow
 }
 
 #[test]
+fn a_mirror_can_have_the_trash_of_an_earlier_release() {
+    let (source, mirror) = pair(1);
+    assert_eq!([source, mirror].map(|it| it.site().bucket.has_only_time_suffixes), [true, false]);
+}
+
+#[test]
 fn renames_and_resumed_rounds_copy_no_data_again() {
     let (mut source, mut mirror) = pair(1);
     ["a/b/1", "a/2", "c/3", "4"].into_iter().for_each(|key| source.put(key).unwrap());
