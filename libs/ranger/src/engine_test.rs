@@ -165,6 +165,7 @@ fn odd_names_evade_no_deny() {
         check(&[deny(pattern, "alice")], Request { resource: Resource::Key("v", "b", key), ..read("v") }, Denied);
     }
     check(&[allow("/u/{USER}*", "{USER}")], Request { user: "*", ..read("/u/bob") }, Undetermined);
+    check(&[deny("/u/{USER}*", "{USER}")], Request { user: "b?b", ..read("/u/bob") }, Denied);
 }
 
 #[test]

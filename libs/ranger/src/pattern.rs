@@ -35,7 +35,7 @@ pub(crate) struct Delimiters {
     pub(crate) prefix: String,
 }
 
-/// The values of macros. They are literal text, even if they contain `*`.
+/// The values of macros. Ranger reads a `*` or `?` in one as a wildcard, which here makes only a doubtful match.
 #[derive(Clone, Copy)]
 pub(crate) struct Macros<'a> {
     pub(crate) user: &'a str,
@@ -109,9 +109,9 @@ impl Pattern {
     }
 
     pub(crate) fn matches(&self, name: &str, macros: Macros<'_>) -> Truth {
-        if self.is_match(name, macros, self.ignores_case) {
+        if self.is_match(name, macros, false) {
             if self.names_file && !macros.is_file { Truth::Maybe } else { self.certainty }
-        } else if (self.names_user || self.names_owner) && self.is_match(name, macros, true) {
+        } else if (self.names_user || self.names_owner || self.names_file) && self.is_match(name, macros, true) {
             Truth::Maybe
         } else {
             Truth::No
@@ -140,8 +140,8 @@ impl Pattern {
         for &token in &self.code {
             let Some(&byte) = name.as_bytes().get(position) else { return true };
             position += match token {
-                // A name with a slash could extend beyond the prefix.
-                USER if !user.contains('/') => match length_in_any_case(name, position, user) {
+                // A name with a slash or a wildcard could extend beyond the prefix.
+                USER if !user.contains(['/', '*', '?']) => match length_in_any_case(name, position, user) {
                     Some(length) => length,
                     None => return false,
                 },
@@ -154,8 +154,9 @@ impl Pattern {
         false
     }
 
-    /// With `any_case`, the names of the user and the owner match in any letter case.
-    fn is_match(&self, name: &str, macros: Macros<'_>, any_case: bool) -> bool {
+    /// With `is_loose`, the names of the user and the owner match in any letter case, and a macro whose value has a
+    /// wildcard matches any text.
+    fn is_match(&self, name: &str, macros: Macros<'_>, is_loose: bool) -> bool {
         let bytes = name.as_bytes();
         let (mut index, mut position) = (0, 0);
         let mut last_star = None;
@@ -172,7 +173,10 @@ impl Pattern {
                 Some(&ONE) => next.map(unit_length),
                 Some(&token @ BASE_FILENAME..) => {
                     let value = expand(token, name, macros);
-                    if any_case && token >= OWNER {
+                    if is_loose && value.contains(['*', '?']) {
+                        last_star = Some((index + 1, position));
+                        Some(0)
+                    } else if (is_loose || self.ignores_case) && token >= OWNER {
                         length_in_any_case(name, position, value)
                     } else {
                         bytes.get(position..).is_some_and(|it| it.starts_with(value.as_bytes())).then_some(value.len())
