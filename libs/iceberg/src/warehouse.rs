@@ -98,7 +98,7 @@ pub trait Warehouse: Sync {
     fn survey(&self, directory: &str, token: &str) -> impl Future<Output = Result<Page>> + Send;
     /// Like [`Self::get`], for a key of a survey.
     fn inspect(&self, key: &str) -> impl Future<Output = Result<Option<Object<Self::Reservation>>>> + Send;
-    /// Fails if a policy keeps the caller from removing the directory itself.
+    /// Fails if the caller cannot move a directory to the trash. Changes nothing.
     fn check_removal(&self, directory: &str) -> impl Future<Output = Result<()>> + Send;
     /// Moves a directory to the trash, or else deletes an empty one and fails with `NamespaceNotEmpty` for another.
     fn remove_directory(&self, directory: &str, to_trash: bool) -> impl Future<Output = Result<()>> + Send;

@@ -236,7 +236,7 @@ fn execute_until(
     }
 }
 
-/// Checks whether a commit of a key, a part or a worker's copy would succeed once its data exists.
+/// Checks whether a command would succeed, and for a commit, once its data exists.
 pub(crate) fn check_commit(
     settings: &Settings,
     view: &NamespaceView<'_>,

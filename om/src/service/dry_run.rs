@@ -55,6 +55,9 @@ impl<L: Log> Om<L> {
                     _ => error,
                 })?;
             }
+            Op::DeletePath(delete) => {
+                self.shared.check_commit(context, self.files.delete_command(context, delete).await?).await?;
+            }
             Op::LookupKey(om::LookupKey { bucket, key, version, content, .. }) if content != 0 => {
                 let address = convert::address(bucket)?;
                 let key = convert::key(key)?;

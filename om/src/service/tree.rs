@@ -59,6 +59,16 @@ impl<L: Log> FileService<L> {
     }
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
+        let command = self.delete_command(context, request).await?;
+        self.shared.propose_change(context, command).await
+    }
+
+    /// Converts the request, after the checks of a whole tree that are too long for a command.
+    pub(super) async fn delete_command(
+        &self,
+        context: &Context<'_>,
+        request: om::DeletePath,
+    ) -> Result<Command, Error> {
         let address = convert::address(request.bucket)?;
         let path = convert::key(request.path)?;
         let to_trash =
@@ -68,9 +78,7 @@ impl<L: Log> FileService<L> {
         if recursive {
             self.access.check_whole_tree(context).await?;
         }
-        self.shared
-            .propose_change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at })
-            .await
+        Ok(Command::DeletePath { address, path, recursive, to_trash, if_closed_at })
     }
 
     pub(super) async fn set_attributes(

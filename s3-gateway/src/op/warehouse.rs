@@ -132,6 +132,22 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         Box::pin(self.gateway.access.authorize(&mut request)).await.map(|()| request)
     }
 
+    /// Authorizes the removal of a directory itself, and returns the call that removes it. It is a native call, for which
+    /// the OM applies the policies to the directory's contents.
+    async fn authorized_removal(&self, directory: &str, to_trash: bool) -> S3Result<(CallContext, om::DeletePath)> {
+        let request = self.authorized_delete(directory).await?;
+        let ctx =
+            CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.shared.timeout())
+                .with_protocol(Protocol::Native, request.peer.secure)
+                .with_origin(request.peer.client, self.gateway.shared.request_ids.gateway_id());
+        let ctx = request.add_session_policy(request.add_session_groups(ctx)).with_table_cleanup();
+        let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
+        Ok((
+            ctx,
+            om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 },
+        ))
+    }
+
     async fn read(&self, key: &str, is_survey: bool) -> Result<Option<Object<Reservation>>> {
         let mut request = self.request(Op::GetObject, key, &[], Bytes::new())?;
         request.extras.is_survey = is_survey;
@@ -264,21 +280,18 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
     }
 
     async fn check_removal(&self, directory: &str) -> Result<()> {
-        Ok(self.authorized_delete(directory).await.map(drop)?)
+        let (ctx, delete) = self.authorized_removal(directory, true).await?;
+        match self.gateway.shared.client.authorize(&ctx, om::authorize::Op::DeletePath(delete)).await {
+            // An OM of release 0.2 cannot check a delete.
+            Err(error) if !matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::NotSupported) => {
+                Err(S3Error::from(error).into())
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn remove_directory(&self, directory: &str, to_trash: bool) -> Result<()> {
-        let request = self.authorized_delete(directory).await?;
-        // The gateway has decided only on the directory. For a native call, the OM applies the policies to its contents.
-        let ctx =
-            CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.shared.timeout())
-                .with_protocol(Protocol::Native, request.peer.secure)
-                .with_origin(request.peer.client, self.gateway.shared.request_ids.gateway_id());
-        let ctx = request.add_session_policy(request.add_session_groups(ctx)).with_table_cleanup();
-        let bucket = Some(request.bucket_address()?);
-        let path = directory.to_owned().into();
-        let delete =
-            om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 };
+        let (ctx, delete) = self.authorized_removal(directory, to_trash).await?;
         match self.gateway.shared.client.delete_path(&ctx, delete).await {
             Err(error) if error.code != ErrorCode::KeyNotFound => Err(S3Error::from(error).into()),
             _ => Ok(()),

@@ -221,7 +221,9 @@ pub fn wrapped(request: &om::Authorize) -> Option<Op> {
             match request.op.clone()? { $(authorize::Op::$variant(inner) => Op::$variant(inner),)* }
         };
     }
-    Some(convert!(CommitKey CommitPart LookupKey SetTags SetS3Acl SetLock GetSetting InfoBucket ListKeys SyncFile))
+    Some(convert!(
+        CommitKey CommitPart LookupKey SetTags SetS3Acl SetLock GetSetting InfoBucket ListKeys SyncFile DeletePath
+    ))
 }
 
 /// Returns the action that a request checks, if it is an `Authorize`.

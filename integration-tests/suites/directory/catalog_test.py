@@ -1,0 +1,52 @@
+"""An Iceberg warehouse whose policies deny a user a table's files, but not its entry in the catalog."""
+
+import pytest
+
+from harness.dev import User
+from harness.logs import scratch_directory
+from suites.directory.policies import allow, deny, ozone, path
+from suites.directory.testbed import DATA, can_read, secure_cluster, write_policies
+from suites.iceberg.rest import Rest
+
+HDFS, OZONE = "read write execute", "read write create list delete"
+# All of the namespace `whole` is denied, and of the namespace `part` only the data files.
+POLICIES = {
+    "hdfs": [
+        allow(1, path("/"), HDFS, users=["bob"]),
+        deny(2, path("/whole"), HDFS, users=["bob"]),
+        deny(3, path("/part/*/data"), HDFS, users=["bob"]),
+    ],
+    "ozone": [
+        allow(1, ozone("s3v", "lake", "*"), OZONE, users=["bob"]),
+        deny(2, ozone("s3v", "lake", "whole/*"), OZONE, users=["bob"]),
+        deny(3, ozone("s3v", "lake", "part/*/data/*"), OZONE, users=["bob"]),
+        allow(4, ozone("s3v"), OZONE, users=["bob"]),
+        allow(5, ozone("s3v", "lake"), OZONE, users=["bob"]),
+    ],
+}
+
+
+@pytest.mark.parametrize("kind", POLICIES)
+def test_a_denied_purge_changes_nothing_and_a_drop_can_be_undone(kind):
+    with (
+        scratch_directory() as directory,
+        secure_cluster(directory, write_policies(directory, kind, kind, 1, POLICIES[kind])) as testbed,
+    ):
+        testbed.ozone("iceberg", "create", "lake")
+        testbed.bind("lake", kind)
+        variables = testbed.cluster.environment
+        own = User("admin", variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
+        admin, bob = (Rest(variables["OZONE_S3_ENDPOINT"], it, "lake") for it in (own, testbed.cluster.create_user("bob")))
+        for namespace in ("whole", "part"):
+            admin.call("POST", "namespaces", {"namespace": [namespace]})
+            table, created = f"namespaces/{namespace}/tables/pay", admin.create(namespace, "pay")
+            file = created["metadata"]["location"].split("/", 3)[3] + "/data/a"
+            testbed.admin.write("lake", file, DATA)
+
+            status, body = bob.attempt("DELETE", f"{table}?purgeRequested=true")
+            assert status == 403, body
+            assert admin.call("GET", table)["metadata"] == created["metadata"]
+            bob.call("DELETE", table)
+            assert can_read(testbed.admin, "lake", file)
+            again = {"name": "pay", "metadata-location": created["metadata-location"]}
+            assert admin.call("POST", f"namespaces/{namespace}/register", again)["metadata"] == created["metadata"]
