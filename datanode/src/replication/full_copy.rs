@@ -8,7 +8,7 @@
 //! has lost a different part. If no source is reachable, the copy waits and then resumes. The SCM compares digests
 //! before it counts the new replica.
 //!
-//! LIMIT: [`READS_MAX`] blocks at a time.
+//! LIMIT: [`BLOCKS_IN_FLIGHT_MAX`] blocks at a time.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,7 +18,7 @@ use ozone_proto::scm::v1::ReplicateContainer;
 
 use super::incoming::IncomingBlock;
 use super::source::{Source, check_missing_were_deleted};
-use super::{READS_MAX, Replicator, SOURCE_RETRY_DELAY};
+use super::{BLOCKS_IN_FLIGHT_MAX, Replicator, SOURCE_RETRY_DELAY};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// The copy fails once every source has failed this many times without any progress in between.
@@ -126,7 +126,7 @@ impl<'a> CopyTask<'a> {
                     outcome => outcome.map(|()| None),
                 }
             });
-            let mut fetched = futures::stream::iter(blocks).buffer_unordered(READS_MAX);
+            let mut fetched = futures::stream::iter(blocks).buffer_unordered(BLOCKS_IN_FLIGHT_MAX);
             while let Some(outcome) = fetched.next().await {
                 missing.extend(outcome?);
             }

@@ -8,7 +8,7 @@
 //! The SCM's token is reported only if every source was listed and every obtainable block is stored locally. The SCM
 //! removes a differing replica only after that.
 //!
-//! LIMIT: one page of each source's block list in memory, and [`READS_MAX`] blocks in flight.
+//! LIMIT: one page of each source's block list in memory, and [`BLOCKS_IN_FLIGHT_MAX`] blocks in flight.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ use ozone_proto::scm::v1::ReplicateContainer;
 
 use super::incoming::IncomingBlock;
 use super::source::{PAGE_SIZE, Source};
-use super::{READS_MAX, Replicator, call_store, is_lost, reconstruct};
+use super::{BLOCKS_IN_FLIGHT_MAX, Replicator, call_store, is_lost, reconstruct};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// LIMIT: maximum number of blocks whose shard is reconstructed at a time. Each holds 1 MiB from every source.
@@ -108,7 +108,7 @@ impl Merge<'_> {
                 difference(&local, &pages, next, |index| self.sources[index].0 == self.shard);
             self.replicator.apply_deletes(self.container, &deletes).await?;
             let adds = blocks.into_iter().map(|(block, (local, versions))| self.add(block, local, versions));
-            let in_flight = if self.code.is_some() { RECONSTRUCTIONS_MAX } else { READS_MAX };
+            let in_flight = if self.code.is_some() { RECONSTRUCTIONS_MAX } else { BLOCKS_IN_FLIGHT_MAX };
             let mut adds = futures::stream::iter(adds).buffer_unordered(in_flight);
             while let Some(added) = adds.next().await {
                 match added {

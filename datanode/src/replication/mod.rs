@@ -60,8 +60,9 @@ const TASK_LIMIT_BOUNDS: [usize; 2] = [2, 16];
 const MERGES_MAX: usize = 8;
 /// LIMIT: maximum number of recently packed containers that are kept for reports to the SCM.
 const PACKED_MAX: usize = 64;
-/// LIMIT: maximum number of blocks in flight for one task that copies blocks without decoding them.
-const READS_MAX: usize = 16;
+/// LIMIT: maximum number of blocks in flight for one task, or for one column that it reads. The task limits their bytes
+/// separately, so this number matters for small blocks, whose time is mostly the round trip.
+const BLOCKS_IN_FLIGHT_MAX: usize = 128;
 /// Delay before retrying sources that failed.
 const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a write that an overloaded disk refused.

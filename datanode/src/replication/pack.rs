@@ -28,11 +28,8 @@ use tokio::time::Instant;
 
 use super::groups::{Groups, Listing};
 use super::source::{CHUNK_TIMEOUT, REQUEST_TIMEOUT, Source, check_missing_were_deleted};
-use super::{OVERLOAD_RETRY_DELAY, Replicator, is_lost, to_target};
+use super::{BLOCKS_IN_FLIGHT_MAX, OVERLOAD_RETRY_DELAY, Replicator, is_lost, to_target};
 use crate::store::{LocalRange, StoredBlock};
-
-/// LIMIT: maximum number of concurrent block reads, and of concurrent block writes.
-const BLOCKS_MAX: usize = 32;
 
 struct Packer<'a> {
     replicator: &'a Replicator,
@@ -183,7 +180,7 @@ impl Packer<'_> {
                 Err(error) => Err(error),
             }
         });
-        futures::stream::iter(reads).buffered(BLOCKS_MAX).try_collect().await
+        futures::stream::iter(reads).buffered(BLOCKS_IN_FLIGHT_MAX).try_collect().await
     }
 
     /// Writes a group's blocks and their parity.
@@ -195,7 +192,7 @@ impl Packer<'_> {
         let data = blocks.into_iter().map(|(member, bytes)| (code.column(member.local), member.local, bytes));
         let parity = parity.into_iter().zip(code.data()..).map(|(bytes, shard)| (shard, last, bytes));
         let writes = data.chain(parity).map(|(shard, local, bytes)| self.write(shard, local, bytes));
-        futures::stream::iter(writes).buffer_unordered(BLOCKS_MAX).try_for_each(|()| async { Ok(()) }).await
+        futures::stream::iter(writes).buffer_unordered(BLOCKS_IN_FLIGHT_MAX).try_for_each(|()| async { Ok(()) }).await
     }
 
     async fn read(&self, member: PackedBlock) -> Result<Bytes> {

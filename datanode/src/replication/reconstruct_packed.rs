@@ -13,11 +13,8 @@ use ozone_proto::scm::v1::ReplicateContainer;
 
 use super::groups::{Groups, Listing, read_group_trailer};
 use super::source::Source;
-use super::{Replicator, call_store_with_retry, describe_lost_blocks, is_lost};
+use super::{BLOCKS_IN_FLIGHT_MAX, Replicator, call_store_with_retry, describe_lost_blocks, is_lost};
 use crate::store::{Durability, PutSmall, StoredBlock};
-
-/// LIMIT: maximum number of concurrent block reads per column.
-const READS_MAX: usize = 16;
 
 /// The members of a packed container that can serve as sources, each with its shard index, counted from 0.
 pub(super) struct Members<'a> {
@@ -109,7 +106,7 @@ impl<'a> Members<'a> {
         let reads = overlapping.map(|(member, from, to, offset)| async move {
             source.read(&stored(member)?, from - offset, to - from).await.map(|bytes| (from, bytes))
         });
-        let mut reads = futures::stream::iter(reads).buffer_unordered(READS_MAX);
+        let mut reads = futures::stream::iter(reads).buffer_unordered(BLOCKS_IN_FLIGHT_MAX);
         while let Some((from, bytes)) = reads.try_next().await? {
             let from = (from - range.start) as usize;
             column[from..from + bytes.len()].copy_from_slice(&bytes);
@@ -175,15 +172,15 @@ pub(super) async fn reconstruct_shard(
                 decoded => decoded?,
             };
             if target_index < data {
-                for (offset, member) in group.column_blocks(target_index) {
+                let puts = group.column_blocks(target_index).map(|(offset, member)| {
                     put(
                         replicator,
                         container,
                         member,
                         decoded.slice(offset as usize..(offset + member.length) as usize),
                     )
-                    .await?;
-                }
+                });
+                futures::stream::iter(puts).buffer_unordered(BLOCKS_IN_FLIGHT_MAX).try_collect::<()>().await?;
             } else if let Some(last) = group.blocks().last() {
                 let parity: Bytes = [&decoded[..], &group.trailer()].concat().into();
                 let crc32c = combine_windows(&windows(&parity), parity.len() as u64);

@@ -11,7 +11,7 @@
 //!
 //! A corrupt replica is rebuilt in place from a single source only after all blocks of that source have been verified.
 //!
-//! LIMIT: [`READS_MAX`] blocks at a time. The task keeps its replication permit while it waits. The complete block
+//! LIMIT: [`BLOCKS_IN_FLIGHT_MAX`] blocks at a time. The task keeps its replication permit while it waits. The complete block
 //! lists are in memory.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::incoming::{self, IncomingBlock};
 use super::source::Source;
-use super::{READS_MAX, Replicator, SOURCE_RETRY_DELAY, describe_lost_blocks, is_lost};
+use super::{BLOCKS_IN_FLIGHT_MAX, Replicator, SOURCE_RETRY_DELAY, describe_lost_blocks, is_lost};
 use crate::store::{LocalRange, StoredBlock};
 
 /// How long to wait for an unreachable source. It is longer than the SCM waits for a datanode.
@@ -56,7 +56,7 @@ pub(super) async fn copy(replicator: &Replicator, sources: &[&Source<'_>], comma
         && replicator.store.block_count(container) > 0
     {
         let blocks = futures::stream::iter(blocks.values().copied().map(Ok).collect::<Vec<Result<_>>>());
-        blocks.try_for_each_concurrent(READS_MAX, |stored| incoming::verify(only, stored)).await?;
+        blocks.try_for_each_concurrent(BLOCKS_IN_FLIGHT_MAX, |stored| incoming::verify(only, stored)).await?;
     }
     let sources = sources.iter().map(|source| TrackedSource { source, unreachable_since: Mutex::default() }).collect();
     let task = SalvageTask { replicator, sources };
@@ -100,7 +100,8 @@ impl SalvageTask<'_> {
             let is_stored = self.fetch(stored).await?;
             Ok::<_, ozone_common::Error>((!is_stored).then_some((local, ())))
         });
-        let fetched: Vec<_> = futures::stream::iter(fetched).buffer_unordered(READS_MAX).try_collect().await?;
+        let fetched: Vec<_> =
+            futures::stream::iter(fetched).buffer_unordered(BLOCKS_IN_FLIGHT_MAX).try_collect().await?;
         let mut lost: BTreeMap<u32, ()> = fetched.into_iter().flatten().collect();
         for tracked in &self.sources {
             // Ignore failures: another source may list the deletes, and the SCM sends them to the members again anyway.

@@ -14,6 +14,8 @@ use super::link_share::LinkShare;
 
 /// A thread pauses only once its accumulated delay reaches this length.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The resolution of Tokio's timers. A shorter wait takes this long, which is the slot of hundreds of small blocks.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The clients to which a limiter yields.
 struct Clients {
@@ -73,10 +75,13 @@ impl BandwidthLimiter {
         self.bytes_per_second.load(Ordering::Relaxed) == 0
     }
 
-    /// Waits until the slot for `bytes` begins.
+    /// Waits until the slot for `bytes` begins, less the time by which a timer can be late.
     pub(crate) async fn acquire(&self, bytes: usize) {
         let now = Instant::now();
-        tokio::time::sleep_until(self.reserve(now, self.cost(now, bytes as u64)).start).await;
+        let wait = self.reserve(now, self.cost(now, bytes as u64)).start - now;
+        if wait > TIMER_RESOLUTION {
+            tokio::time::sleep_until(now + (wait - TIMER_RESOLUTION)).await;
+        }
     }
 
     /// Returns the number of bytes that would take as long at the full rate as `bytes` may take beside the clients.
@@ -136,6 +141,16 @@ mod tests {
             assert_eq!(limiter.pause_after(1000).map(|pause| pause.as_secs()), seconds);
             assert_eq!(limiter.is_disabled(), new_rate == 0);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_transfers_reach_the_rate_and_keep_within_it() {
+        let limiter = BandwidthLimiter::new(10_000_000);
+        let start = Instant::now();
+        for _ in 0..20_000 {
+            limiter.acquire(500).await;
+        }
+        assert!((998..=1001).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
     }
 
     #[test]
