@@ -216,6 +216,11 @@ pub fn time(ms: u64) -> String {
     if ms == 0 { "-".into() } else { Utc::from_ms(ms).to_string() }
 }
 
+/// Like [`time`], but returns `None` if `ms` is 0.
+pub fn optional_time(ms: u64) -> Option<String> {
+    (ms != 0).then(|| time(ms))
+}
+
 /// Formats a size with three significant digits and a binary unit. A size below 1 KiB is exact.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

@@ -13,6 +13,13 @@ const LATEST_MS: u64 = 253_402_300_799_999;
 #[schema(value_type = String, format = DateTime, example = "2026-01-31T12:00:00.000Z")]
 pub struct Time(pub u64);
 
+impl Time {
+    /// Converts a manager's time, in which 0 means that there is none.
+    pub fn optional(ms: u64) -> Option<Self> {
+        (ms != 0).then_some(Self(ms))
+    }
+}
+
 impl Serialize for Time {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&Utc::from_ms(self.0.min(LATEST_MS)))

@@ -268,15 +268,14 @@ struct Entry {
 
 impl Entry {
     fn new(info: scm::CertificateInfo) -> Result<Self> {
-        let time = |ms: u64| (ms != 0).then(|| render::time(ms));
         let certificate = (!info.certificate.is_empty()).then(|| parse(&info.certificate)).transpose()?;
         Ok(Self {
             id: info.id,
             role: info.role,
             state: info.state,
             root: Some(info.root).filter(|root| !root.is_empty()),
-            revoked: time(info.revoked_ms),
-            last_seen: time(info.last_seen_ms),
+            revoked: render::optional_time(info.revoked_ms),
+            last_seen: render::optional_time(info.last_seen_ms),
             certificate: certificate.as_ref().map(CertificateJson::from),
         })
     }

@@ -167,7 +167,7 @@ impl Whoami {
             Ok((caller, connection.credential_source().to_owned()))
         })?;
         let om::CallerInfo { user, groups, admin, expires_ms, real_user } = caller;
-        let expires = (expires_ms != 0).then(|| render::time(expires_ms));
+        let expires = render::optional_time(expires_ms);
         let real_user = Some(real_user).filter(|name| !name.is_empty());
         let value = json!({
             "user": user, "groups": groups, "admin": admin, "credential": source, "expires": expires,

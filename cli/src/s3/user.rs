@@ -158,12 +158,8 @@ const fn state(user: &om::UserInfo) -> &'static str {
     }
 }
 
-fn time(ms: u64) -> Option<String> {
-    (ms != 0).then(|| render::time(ms))
-}
-
 fn time_or_dash(ms: u64) -> String {
-    time(ms).unwrap_or_else(|| "-".to_owned())
+    render::optional_time(ms).unwrap_or_else(|| "-".to_owned())
 }
 
 fn describe(user: &om::UserInfo) -> String {
@@ -221,8 +217,8 @@ impl<'a> From<&'a om::UserInfo> for UserJson<'a> {
         let to_key = |key: &'a om::AccessKeyInfo| KeyJson {
             access_key: &key.access_key,
             creation_time: render::time(key.created_ms),
-            last_use_time: time(key.last_used_ms),
-            expiry_time: time(key.expires_ms),
+            last_use_time: render::optional_time(key.last_used_ms),
+            expiry_time: render::optional_time(key.expires_ms),
             is_expired: key.is_expired,
         };
         Self {

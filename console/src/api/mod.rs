@@ -23,3 +23,8 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
         .merge(usage::routes())
         .merge(session::routes())
 }
+
+/// Converts a manager's empty string for an absent value.
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}

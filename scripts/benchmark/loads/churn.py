@@ -4,7 +4,6 @@ The live data has the same size after every cycle. Timers and containers are sma
 many times. The managers' caches are small too, because a cache that is still filling looks like a leak.
 """
 
-import json
 import os
 import sys
 import time
@@ -50,8 +49,7 @@ def _gauges(turn: Turn, live_bytes: int) -> Gauges:
         if role not in RESTARTED:
             gauges[f"MiB of memory, {role}"] = counter([pid], "status", "RssAnon") / 1024
             gauges[f"descriptors, {role}"] = len(os.listdir(f"/proc/{pid}/fd"))
-    containers = json.loads(turn.ozone("admin container list --all --json"))
-    gauges["containers"] = sum(container["state"] != "DELETED" for container in containers)
+    gauges["containers"] = len(turn.containers())
     for name, pattern in (("datanodes", "data/dn*"), ("managers", "data/[os]*m*")):
         space = sum(sum(file_sizes(directory).values()) for directory in turn.directory.glob(pattern))
         gauges[f"space per live byte, {name}"] = space / live_bytes

@@ -4,7 +4,6 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any
 
 from ..machine import file_sizes
 from ..processes import wait_for
@@ -26,10 +25,6 @@ FLAGS = (
     "--set=scm.rack_dead_after=0s",
     "--set=scm.pack_after=1d",
 )
-
-
-def _containers(turn: Turn) -> list[dict[str, Any]]:
-    return [it for it in json.loads(turn.ozone("admin container list --all --json")) if it["state"] != "DELETED"]
 
 
 def _volume_sizes(turn: Turn) -> dict[str, int]:
@@ -73,10 +68,10 @@ def _repair(turn: Turn) -> Samples:
 
 
 def _pack(turn: Turn) -> None:
-    for container in _containers(turn):
+    for container in turn.containers():
         if container["state"] == "OPEN":
             turn.ozone(f"admin container close {container['containerID']}")
-    turn.wait_for("the packing", lambda: not any("EC-SMALL" in it["replication"] for it in _containers(turn)))
+    turn.wait_for("the packing", lambda: not any("EC-SMALL" in it["replication"] for it in turn.containers()))
 
 
 def run(turn: Turn) -> Samples:
@@ -99,11 +94,11 @@ def run(turn: Turn) -> Samples:
     backup = turn.measure(lambda: turn.ozone("admin backup create --no-pin backups"))
     yield "backup; its size", replace(backup, disk_bytes=sum(file_sizes(turn.directory / "backups").values()))
 
-    packed = {container["containerID"] for container in _containers(turn)}
+    packed = {container["containerID"] for container in turn.containers()}
 
     def delete() -> None:
         turn.ozone("fs -rm -r -skipTrash /s3v/small/deleted")
-        turn.wait_for("the repacking", lambda: packed.isdisjoint(it["containerID"] for it in _containers(turn)))
+        turn.wait_for("the repacking", lambda: packed.isdisjoint(it["containerID"] for it in turn.containers()))
 
     deletion = turn.measure(delete)
     yield "delete of half, until repacked; the space after it", replace(deletion, disk_bytes=_space(turn))

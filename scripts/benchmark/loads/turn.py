@@ -1,5 +1,6 @@
 """The cluster of an optional load, which the load may stop and start again."""
 
+import json
 import os
 import signal
 import time
@@ -8,6 +9,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from glob import glob
 from pathlib import Path
+from typing import Any
 
 from ..processes import Server, cpu_seconds, in_cgroup, resident_bytes, run, session_of, wait_for
 from ..results import Sample
@@ -78,6 +80,10 @@ class Turn:
         """Runs a command, and returns its output."""
         variables = self.cluster.variables | {"OZONE_CONFIG": f"{self.directory}/data/ozone.toml", "OZONE_PIDS": ""}
         return run([self.program, *line.split()], variables, timeout=TIMEOUT_SECONDS, cwd=self.directory)
+
+    def containers(self) -> list[dict[str, Any]]:
+        """Returns the containers that are not deleted."""
+        return [it for it in json.loads(self.ozone("admin container list --all --json")) if it["state"] != "DELETED"]
 
     def pids(self, role: str) -> list[int]:
         """Returns the processes whose role starts with `role`."""

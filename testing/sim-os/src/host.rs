@@ -100,11 +100,6 @@ impl Process {
         kernel::with(|kernel| kernel.processes[self.0].is_alive)
     }
 
-    /// Returns whether the process is paused.
-    pub fn is_paused(self) -> bool {
-        kernel::with(|kernel| kernel.processes[self.0].held.is_some())
-    }
-
     /// Returns the real CPU time that the process has used since [`crate::measure_cpu_time`] was called. It differs
     /// between runs, so no decision of a simulation may depend on it.
     pub fn cpu_time(self) -> Duration {

@@ -36,14 +36,13 @@ impl Summary {
     }
 
     fn with_manifest(self, manifest: &Manifest) -> Result<Self> {
-        let time = |ms: u64| (ms != 0).then(|| render::time(ms));
         Ok(Self {
             cluster: Some(manifest.cluster()?.to_string()),
             bytes: Some(manifest.bytes()),
             key_id: Some(manifest.key_id.clone()),
             release: Some(manifest.release.clone()),
-            expires: time(manifest.expires_ms),
-            pinned_until: time(manifest.pinned_until_ms),
+            expires: render::optional_time(manifest.expires_ms),
+            pinned_until: render::optional_time(manifest.pinned_until_ms),
             warnings: manifest.warnings.clone(),
             ..self
         })

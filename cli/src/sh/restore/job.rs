@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ozone_client::proto::om::v1::{self as om, RestoreState};
 use ozone_common::RetryClass;
+use ozone_common::backoff::Doubling;
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::telemetry::print_stderr;
 use tokio::time::{Instant, sleep};
@@ -19,8 +20,8 @@ use crate::connect::Connection;
 use crate::progress::Progress;
 use crate::render::{self, Output};
 
-/// The pause between two requests for the progress, which doubles from the first to the second value.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+/// The pause between two requests for the progress.
+const POLL_INTERVALS: Doubling = Doubling::from_ms(25, 1000);
 /// The time between two lines of progress, if stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// LIMIT: how long a command waits for an OM that has stopped responding during a restore.
@@ -209,7 +210,7 @@ pub async fn finish(
 
 async fn wait(connection: &Connection, bucket: &Bucket, mut info: om::RestoreStatus) -> Result<om::RestoreStatus> {
     let bar = Progress::operations(String::new(), Some(0));
-    let mut pause = POLL_INTERVALS.0;
+    let mut pause = POLL_INTERVALS.initial;
     let mut next_line = Instant::now() + LINE_INTERVAL;
     while info.is_active() {
         bar.set_total(info.planned.unwrap_or_default().total());
@@ -220,7 +221,7 @@ async fn wait(connection: &Connection, bucket: &Bucket, mut info: om::RestoreSta
             next_line = Instant::now() + LINE_INTERVAL;
         }
         sleep(pause).await;
-        pause = (pause * 2).min(POLL_INTERVALS.1);
+        pause = POLL_INTERVALS.next(pause);
         let request = om::GetRestore { bucket: bucket.address(), id: info.id, ..Default::default() };
         info = fetch(connection, request, |line| bar.print(line)).await?;
     }
@@ -237,7 +238,7 @@ async fn fetch(connection: &Connection, request: om::GetRestore, warn: impl FnOn
                 if let Some(warn) = warn.take() {
                     warn(&format!("warning: failed to get the progress; retrying: {error}"));
                 }
-                sleep(POLL_INTERVALS.1).await;
+                sleep(POLL_INTERVALS.max).await;
             }
             fetched => return fetched.with_context(|| format!("failed to get the state of restore {}", request.id)),
         }

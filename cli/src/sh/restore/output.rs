@@ -247,10 +247,6 @@ fn if_set(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-fn json_time(ms: u64) -> Option<String> {
-    (ms != 0).then(|| render::time(ms))
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SourceJson<'a> {
@@ -267,8 +263,8 @@ impl<'a> SourceJson<'a> {
         Self {
             as_of: requested.and_then(Source::time).map(ToString::to_string),
             snapshot: selected.and_then(|it| if_set(&it.snapshot)),
-            snapshot_time: selected.and_then(|it| json_time(it.snapshot_created_ms)),
-            versions_as_of: selected.and_then(|it| json_time(it.versions_as_of_ms)),
+            snapshot_time: selected.and_then(|it| render::optional_time(it.snapshot_created_ms)),
+            versions_as_of: selected.and_then(|it| render::optional_time(it.versions_as_of_ms)),
         }
     }
 }
@@ -338,9 +334,9 @@ impl<'a> RestoreJson<'a> {
             source: SourceJson::new(info.source.as_ref(), requested),
             undo_snapshot: if_set(&info.undo_snapshot),
             undo_command: bucket.undo(info),
-            start_time: json_time(info.started_ms),
-            end_time: json_time(info.ended_ms),
-            expiry_time: json_time(info.expires_ms),
+            start_time: render::optional_time(info.started_ms),
+            end_time: render::optional_time(info.ended_ms),
+            expiry_time: render::optional_time(info.expires_ms),
             planned: info.planned.into(),
             done: info.done.into(),
             skipped_count: info.skipped,

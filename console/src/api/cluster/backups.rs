@@ -76,10 +76,6 @@ struct BackupPin {
     bytes: Option<u64>,
 }
 
-fn time(ms: u64) -> Option<Time> {
-    (ms != 0).then_some(Time(ms))
-}
-
 /// Get the backup schedule, the backups and their pins
 #[utoipa::path(get, path = "/backups", tag = "cluster", security(("admin" = [])),
     responses((status = 200, description = "The backups", body = Backups)))]
@@ -94,7 +90,7 @@ async fn get_backups(state: State, admin: Admin) -> Result<Json<Backups>, ApiErr
         target: schedule.target,
         interval_seconds: schedule.interval_ms / 1000,
         retention_seconds: schedule.retention_ms / 1000,
-        last_success: time(schedule.last_success_ms),
+        last_success: Time::optional(schedule.last_success_ms),
         last_error: non_empty(schedule.failure),
     });
     let backups = list.backups.into_iter().map(|backup| StoredBackup {
@@ -102,7 +98,7 @@ async fn get_backups(state: State, admin: Admin) -> Result<Json<Backups>, ApiErr
         created: Time(backup.created_ms),
         state: backup.state,
         bytes: Some(backup.bytes).filter(|bytes| *bytes != 0),
-        expires: time(backup.expires_ms),
+        expires: Time::optional(backup.expires_ms),
         warnings: backup.warnings,
     });
     let pins = space.pins.into_iter().map(|PinSpace { backup, bytes }| BackupPin { backup, bytes });

@@ -102,7 +102,7 @@ impl Datanodes {
                 address: role.address.clone(),
                 is_up: role.is_up,
                 is_outside_group: role.is_outside_group,
-                down_since: (role.down_since_ms != 0).then_some(Time(role.down_since_ms)),
+                down_since: Time::optional(role.down_since_ms),
                 datanode: node.map(uuid),
                 operation: node.map(|node| node.operation.clone()),
             }

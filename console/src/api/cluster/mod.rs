@@ -14,6 +14,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::non_empty;
 use crate::nodes::{format_id, host_and_port};
 use crate::state::State;
 
@@ -40,8 +41,4 @@ impl From<&NodeAddress> for DatanodeRef {
     fn from(address: &NodeAddress) -> Self {
         Self { id: format_id(&address.datanode), address: host_and_port(address) }
     }
-}
-
-fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
 }

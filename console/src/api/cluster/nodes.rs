@@ -126,7 +126,7 @@ impl From<&NodeInfo> for Datanode {
             machine: non_empty(node.machine.clone()),
             health: node.health.clone(),
             state: node.operation.clone(),
-            maintenance_end: (node.until_ms != 0).then_some(Time(node.until_ms)),
+            maintenance_end: Time::optional(node.until_ms),
             last_heartbeat_age_ms: node.last_heartbeat_ms,
             version: node.version.clone(),
             capacity,

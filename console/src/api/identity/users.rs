@@ -77,8 +77,8 @@ impl User {
             access_key: key.access_key,
             created: Time(key.created_ms),
             is_root: key.is_root,
-            last_used: (key.last_used_ms != 0).then_some(Time(key.last_used_ms)),
-            expires: (key.expires_ms != 0).then_some(Time(key.expires_ms)),
+            last_used: Time::optional(key.last_used_ms),
+            expires: Time::optional(key.expires_ms),
             is_expired: key.is_expired,
         };
         Self {

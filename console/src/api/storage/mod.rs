@@ -27,6 +27,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::non_empty;
 use crate::auth::Caller;
 use crate::error::ApiError;
 use crate::state::State;
@@ -129,11 +130,6 @@ impl ObjectQuery {
         let info = found.info.clone().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         Ok((info, found))
     }
-}
-
-/// Converts the OM's empty string for an absent value.
-fn non_empty(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
 }
 
 /// Converts a key for display. The OM allows keys that are not UTF-8.

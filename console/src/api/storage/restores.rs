@@ -133,16 +133,12 @@ struct RestoreSource {
     versions_as_of: Option<Time>,
 }
 
-fn time(ms: u64) -> Option<Time> {
-    (ms != 0).then_some(Time(ms))
-}
-
 impl From<om::RestoreSource> for RestoreSource {
     fn from(source: om::RestoreSource) -> Self {
         Self {
             snapshot: non_empty(source.snapshot),
-            snapshot_created: time(source.snapshot_created_ms),
-            versions_as_of: time(source.versions_as_of_ms),
+            snapshot_created: Time::optional(source.snapshot_created_ms),
+            versions_as_of: Time::optional(source.versions_as_of_ms),
         }
     }
 }
@@ -277,8 +273,8 @@ impl From<om::RestoreStatus> for Restore {
             paths: info.paths.into_iter().map(Into::into).collect(),
             undo_snapshot: non_empty(info.undo_snapshot),
             started: Time(info.started_ms),
-            ended: time(info.ended_ms),
-            expires: time(info.expires_ms),
+            ended: Time::optional(info.ended_ms),
+            expires: Time::optional(info.expires_ms),
             planned: info.planned.unwrap_or_default().into(),
             done: info.done.unwrap_or_default().into(),
             skipped: info.skipped,

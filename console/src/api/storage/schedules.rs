@@ -72,7 +72,7 @@ impl From<om::SnapshotScheduleInfo> for Schedules {
             own: info.own.map(Into::into),
             volume_default: info.volume_default.map(Into::into),
             effective: info.effective.map(Into::into),
-            next_due: (info.next_ms != 0).then_some(Time(info.next_ms)),
+            next_due: Time::optional(info.next_ms),
             missed: non_empty(info.missed),
         }
     }

@@ -115,7 +115,6 @@ impl Namespace {
 pub struct Faults {
     writes_left: AtomicU64,
     syncs_left: AtomicU64,
-    reads_left: AtomicU64,
     changes_left: AtomicU64,
     writes_until_full: AtomicU64,
     available: AtomicU64,
@@ -126,7 +125,6 @@ impl Default for Faults {
         Self {
             writes_left: AtomicU64::new(u64::MAX),
             syncs_left: AtomicU64::new(u64::MAX),
-            reads_left: AtomicU64::new(u64::MAX),
             changes_left: AtomicU64::new(u64::MAX),
             writes_until_full: AtomicU64::new(u64::MAX),
             available: AtomicU64::new(1 << 40),
@@ -142,10 +140,6 @@ impl Faults {
     /// Makes syncs fail with `EIO` after `n` more syncs.
     pub fn fail_syncs_after(&self, n: u64) {
         self.syncs_left.store(n, Ordering::SeqCst);
-    }
-    /// Makes reads fail with `EIO` after `n` more reads.
-    pub fn fail_reads_after(&self, n: u64) {
-        self.reads_left.store(n, Ordering::SeqCst);
     }
     /// Freezes the disk after `n` more changes to data, directory entries or durability. Later changes fail and have no
     /// effect.
@@ -166,9 +160,7 @@ impl Faults {
     }
     /// Removes all faults.
     pub fn clear(&self) {
-        for counter in
-            [&self.writes_left, &self.syncs_left, &self.reads_left, &self.changes_left, &self.writes_until_full]
-        {
+        for counter in [&self.writes_left, &self.syncs_left, &self.changes_left, &self.writes_until_full] {
             counter.store(u64::MAX, Ordering::SeqCst);
         }
         self.available.store(1 << 40, Ordering::SeqCst);
@@ -440,7 +432,6 @@ impl DiskFile for MemFile {
         if self.direct {
             direct::check_read(buffer, offset)?;
         }
-        Faults::count_down(&self.faults.reads_left)?;
         let state = self.state.lock();
         let start = (offset as usize).min(state.current.len());
         let count = buffer.len().min(state.current.len() - start);
