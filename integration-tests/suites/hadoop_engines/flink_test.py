@@ -40,9 +40,11 @@ def test_restored_job_truncates_its_open_file_and_writes_each_record_once(direct
     cleanup.callback(first.kill)
 
     def files():
-        """Returns the length of each file in the home directory, by its relative path."""
+        """Returns the length of each file of the sink, by its path in the home directory."""
         assert first.poll() is None, log.read_text()
-        listing = site.cluster.ozone("fs", "-ls", "-R", f"{site.bucket}/user/alice")
+        # A recursive listing would fail if Flink deleted an aborted checkpoint during it.
+        has_sink = "/sums\n" in site.cluster.ozone("fs", "-ls", f"{site.bucket}/user/alice") + "\n"
+        listing = site.cluster.ozone("fs", "-ls", f"{site.bucket}/user/alice/sums") if has_sink else ""
         entries = (line.split() for line in listing.splitlines() if line.startswith("-"))
         return {entry[-1].split("/user/alice/")[1]: int(entry[4]) for entry in entries}
 
@@ -51,7 +53,7 @@ def test_restored_job_truncates_its_open_file_and_writes_each_record_once(direct
         return re.findall(r"Completed checkpoint (\d+) for job (\w+)", log.read_text())
 
     def written_file():
-        return next((path for path, length in files().items() if path.startswith("sums/") and length > 0), None)
+        return next((path for path, length in files().items() if length > 0), None)
 
     open_file = wait_for("the sink has flushed", written_file, timeout=600)
     earlier = len(completed_checkpoints())
