@@ -125,7 +125,13 @@ impl ChangeArgs {
                 connection.client.change_acl(&connection.context(), request).await
             };
             if output.json || !output.is_apache {
-                return show(output, &change(&self.acl).await?);
+                let acl = change(&self.acl).await?;
+                if mode == AclMode::Remove && !acl.changed {
+                    print_stderr(format_args!(
+                        "warning: nothing was removed, because the ACL has none of these permissions"
+                    ));
+                }
+                return show(output, &acl);
             }
             for entries in self.acl.chunks(if mode == AclMode::Set { usize::MAX } else { 1 }) {
                 output.line(apache::shell::acl_change(mode, &entries[0], change(entries).await?.changed))?;

@@ -28,14 +28,14 @@ pub enum Choice {
     Take,
     /// The bucket is on the other side of the switch.
     Skip,
-    /// The switch is incomplete, for this reason.
+    /// The command is incomplete, for this reason.
     LeaveOut(&'static str),
 }
 
-/// The buckets that a command changes.
+/// The buckets that a command acts on.
 pub struct Chosen {
     pub sites: Vec<om::BucketSite>,
-    is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// Decides whether `promote --all` takes a bucket that belongs to `owner`.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt, stream};
@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::Selection;
 use super::content::{self, Outcome};
-use super::status::fetch;
+use super::switch::{Choice, Chosen};
 use crate::connect::Connection;
 use crate::exit;
 use crate::render::{self, Output};
@@ -108,11 +108,11 @@ async fn verify(connection: &Connection, site: &om::BucketSite, lists_objects: b
 
 impl VerifyArgs {
     pub async fn run(self, connection: &Connection, output: Output) -> Result<ExitCode> {
-        let mut sites = fetch(connection, &self.selection.buckets).await?;
-        sites.retain(|site| {
-            !self.selection.all || site.role.is_some_and(|role| role.sends()) && !super::is_cluster(site)
-        });
-        ensure!(!sites.is_empty(), "--all selects no bucket; run this on the primary");
+        let choose = async |site: &om::BucketSite| {
+            let sends = site.role.is_some_and(|role| role.sends()) && !super::is_cluster(site);
+            Ok(if sends { Choice::Take } else { Choice::Skip })
+        };
+        let Chosen { sites, is_complete } = self.selection.choose(connection, choose).await?;
         let mut results = Vec::new();
         for site in &sites {
             match verify(connection, site, self.content).await {
@@ -125,7 +125,7 @@ impl VerifyArgs {
             format!("{bucket}: {equal_keys} equal, {different_keys} different, {pending_keys} being sent")
         };
         output.show(&results, || results.iter().map(line).collect::<Vec<_>>().join("\n"))?;
-        Ok(match results.len() == sites.len() {
+        Ok(match is_complete && results.len() == sites.len() {
             true => exit::after_check(results.iter().all(|result| result.different_keys == 0)),
             false => ExitCode::FAILURE,
         })

@@ -172,6 +172,7 @@ def test_what_cannot_follow_is_named_and_nothing_local_is_replaced(sites):
     expected = {"access key alice": "https", "bucket /s3v/both": "not a replica", "bucket /s3v/scratch": "versioning"}
     wait_for("the names are reported", lambda: set(sites.unshared()), expected=set(expected))
     assert all(cause in sites.unshared()[name] for name, cause in expected.items())
+    assert_failed(east.attempt("site verify --all"), "left out 3 names")
     assert "SITE_FAILING" in west.attempt("admin status --json").stdout
     assert west.metric("om", "ozone_om_site_failing") == 1
 
