@@ -92,6 +92,10 @@ impl ConnectionInfo {
             text.push(' ');
             text.push_str(name);
         }
+        // The shell may have sourced the file of a secure cluster before.
+        if self.certificates.is_none() {
+            text.push_str("; unset OZONE_CERTIFICATES OZONE_CA_FILE");
+        }
         // A copy of the file may be sourced on another machine.
         text + &format!("; [ ! -r \"$OZONE_DATA/{PATH_SCRIPT}\" ] || . \"$OZONE_DATA/{PATH_SCRIPT}\"\n")
     }
@@ -174,6 +178,8 @@ mod tests {
         info.save(&path, &program).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(std::fs::read_to_string(&path).unwrap().contains("\nOZONE_PIDS=\"om=12 scm=13 dn1=14\"\n"));
+        let after_secure = format!("OZONE_CERTIFICATES=a; . '{}'; [ -z \"$OZONE_CERTIFICATES\" ]", path.display());
+        assert!(std::process::Command::new("sh").args(["-c", &after_secure]).status().unwrap().success());
         // The inner shell sees the variables only if they were exported.
         let script = format!(
             ". '{}'; sh -c 'printf \"%s\\n\" \"$OZONE_S3_ENDPOINT\" \"$OZONE_OM_ADDRESS\" \"$OZONE_SCM_ADDRESS\" \
