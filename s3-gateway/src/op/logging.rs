@@ -71,6 +71,19 @@ pub(super) fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>>
     Ok(Some(om::Logging { bucket, prefix, partition, simple_prefix }))
 }
 
+/// The reason why a batch was not written.
+#[derive(Debug)]
+struct Undelivered {
+    error: S3Error,
+    is_author_refused: bool,
+}
+
+impl<E: Into<S3Error>> From<E> for Undelivered {
+    fn from(error: E) -> Self {
+        Self { error: error.into(), is_author_refused: false }
+    }
+}
+
 impl<B: Backend> LogService<B> {
     /// Returns a bucket's logging configuration.
     pub(super) async fn get_bucket_logging(&self, request: Request) -> S3Result<Response> {
@@ -139,13 +152,16 @@ impl<B: Backend> LogService<B> {
     }
 
     async fn deliver_or_requeue(&self, batch: Batch, task: &Task) {
-        let Err(error) = self.deliver_batch(&batch).await else {
+        let Err(Undelivered { error, is_author_refused }) = self.deliver_batch(&batch).await else {
             if batch.has_failed {
                 self.report_delivery(&batch, String::new()).await;
             }
             return;
         };
-        self.report_delivery(&batch, error.to_string()).await;
+        // The OM checks authors itself, and so notices at once if the author or her permissions change.
+        if !is_author_refused {
+            self.report_delivery(&batch, error.to_string()).await;
+        }
         let will_retry = self.shared.env.clock.now_ms().abs_diff(batch.started_ms) < BATCH_TTL.as_millis() as u64;
         let bucket = &batch.bucket;
         let to = &batch.destination.bucket;
@@ -169,7 +185,7 @@ impl<B: Backend> LogService<B> {
     }
 
     /// Has the OM check that `author` may still see the lines of `batch` and write them.
-    async fn check_author(&self, batch: &Batch, author: &om::Author, is_owner: bool) -> S3Result<()> {
+    async fn check_author(&self, batch: &Batch, author: &om::Author, is_owner: bool) -> Result<(), Undelivered> {
         let request = om::CheckAccessLog {
             volume: batch.volume.to_string(),
             bucket: batch.bucket.clone(),
@@ -184,11 +200,14 @@ impl<B: Backend> LogService<B> {
         {
             // The last lines of a bucket include its deletion.
             Err(error) if error.code == ErrorCode::BucketNotFound && is_owner => Ok(()),
+            Err(error) if error.code == ErrorCode::PermissionDenied => {
+                Err(Undelivered { error: error.into(), is_author_refused: true })
+            }
             checked => Ok(checked.map(drop)?),
         }
     }
 
-    async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
+    async fn deliver_batch(&self, batch: &Batch) -> Result<(), Undelivered> {
         let user = batch.author.as_ref().map_or(&batch.owner, |author| &author.user);
         let ctx = CallContext::new("access-log", Some(user.as_str().into()), self.shared.timeout());
         let ctx = ctx.with_protocol(ozone_common::telemetry::Protocol::S3, false).authorized();
@@ -345,6 +364,16 @@ mod tests {
         let reports = fixture.backend.state.lock().log_reports.clone();
         assert!(matches!(&reports[..], [failed, ended] if failed.cause.contains("is full") && ended.cause.is_empty()));
         assert_eq!((&*reports[0].bucket, reports[0].destination.as_ref()), ("bucket", Some(&batch.destination)));
+
+        // A report of a refused author would outlast her rules.
+        let suspended = ozone_common::Error::new(ErrorCode::PermissionDenied, "user `bob` is suspended");
+        fixture.backend.state.lock().fail_authorize = Some(suspended);
+        let bob = om::Author { user: "bob".into(), ..Default::default() };
+        gateway.logs.access_log.record(&LogEntry { author: Some(&bob), ..line }, &batch.destination);
+        gateway.logs.deliver_or_requeue(gateway.logs.access_log.take(true).pop().unwrap(), &task).await;
+        assert!(tasks.report().remove(0).last_error.contains("is suspended"));
+        assert_eq!(fixture.backend.state.lock().log_reports, reports);
+        fixture.backend.state.lock().fail_authorize = None;
 
         // A tenant's bucket of the name `alice` must not write to her bucket outside the tenant.
         fixture.send(call("PUT", "/logs").tenant("acme")).await.ok();
