@@ -130,7 +130,7 @@ fn list(cluster: &ClusterArgs, output: Output, args: &ListArgs) -> Result<()> {
                     user.groups.len().to_string(),
                     state(user).to_owned(),
                     user.access_keys.len().to_string(),
-                    time_or_dash(user.access_keys.iter().map(|key| key.last_used_ms).max().unwrap_or(0)),
+                    render::time(user.access_keys.iter().map(|key| key.last_used_ms).max().unwrap_or(0)),
                     user.policies.join(" "),
                 ]
             };
@@ -158,10 +158,6 @@ const fn state(user: &om::UserInfo) -> &'static str {
     }
 }
 
-fn time_or_dash(ms: u64) -> String {
-    render::optional_time(ms).unwrap_or_else(|| "-".to_owned())
-}
-
 fn describe(user: &om::UserInfo) -> String {
     let pairs = render::pairs([
         ("User", render::name(user.name.as_bytes())),
@@ -173,11 +169,11 @@ fn describe(user: &om::UserInfo) -> String {
         return pairs;
     }
     let row = |key: &om::AccessKeyInfo| {
-        let expires = time_or_dash(key.expires_ms) + if key.is_expired { " (expired)" } else { "" };
+        let expires = render::time(key.expires_ms) + if key.is_expired { " (expired)" } else { "" };
         vec![
             render::name(key.access_key.as_bytes()),
             render::time(key.created_ms),
-            time_or_dash(key.last_used_ms),
+            render::time(key.last_used_ms),
             expires,
         ]
     };

@@ -11,8 +11,8 @@
 //!
 //! A corrupt replica is rebuilt in place from a single source only after all blocks of that source have been verified.
 //!
-//! LIMIT: [`BLOCKS_IN_FLIGHT_MAX`] blocks at a time. The task keeps its replication permit while it waits. The complete block
-//! lists are in memory.
+//! LIMIT: [`BLOCKS_IN_FLIGHT_MAX`] blocks at a time. The task keeps its replication permit while it waits. The
+//! complete block lists are in memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

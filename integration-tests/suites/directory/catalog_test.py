@@ -36,7 +36,8 @@ def test_a_denied_purge_changes_nothing_and_a_drop_can_be_undone(kind):
         testbed.bind("lake", kind)
         variables = testbed.cluster.environment
         own = User("admin", variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
-        admin, bob = (Rest(variables["OZONE_S3_ENDPOINT"], it, "lake") for it in (own, testbed.cluster.create_user("bob")))
+        users = (own, testbed.cluster.create_user("bob"))
+        admin, bob = (Rest(variables["OZONE_S3_ENDPOINT"], user, "lake") for user in users)
         for namespace in ("whole", "part"):
             admin.call("POST", "namespaces", {"namespace": [namespace]})
             table, created = f"namespaces/{namespace}/tables/pay", admin.create(namespace, "pay")

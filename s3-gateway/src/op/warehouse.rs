@@ -132,8 +132,8 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         Box::pin(self.gateway.access.authorize(&mut request)).await.map(|()| request)
     }
 
-    /// Authorizes the removal of a directory itself, and returns the call that removes it. It is a native call, for which
-    /// the OM applies the policies to the directory's contents.
+    /// Authorizes the removal of a directory itself, and returns the call that removes it. It is a native call, for
+    /// which the OM applies the policies to the directory's contents.
     async fn authorized_removal(&self, directory: &str, to_trash: bool) -> S3Result<(CallContext, om::DeletePath)> {
         let request = self.authorized_delete(directory).await?;
         let ctx =
