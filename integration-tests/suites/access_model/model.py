@@ -445,7 +445,7 @@ class Rules:
             return True
         below = [key for key in bucket.tree(step.key) if key.endswith("/") and key != step.key]
         prefixes = [("r", key) for key in below] + [("w", step.moves[key]) for key in below if step.target]
-        prefixes += [("w", parent(step.target))] if step.target.endswith("/") else []
+        prefixes += [("w", step.target), ("w", parent(step.target))] if step.target.endswith("/") else []
         if not all(self.prefix_allows(user, bucket, *right) for right in prefixes):
             return False
         if not self.exposes(user, step):
