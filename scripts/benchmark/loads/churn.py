@@ -1,7 +1,8 @@
 """An hour of overwrites, deletes, snapshots, conversions and restarts, in which the cluster's resources must level off.
 
 The live data has the same size after every cycle. Timers and containers are small, so that each background job runs
-many times. The managers' caches are small too, because a cache that is still filling looks like a leak.
+many times. The managers' caches are small too, because a cache that is still filling looks like a leak. So does
+the memory that a datanode has freed after packing, which the allocator is therefore told to return at once.
 """
 
 import os
@@ -80,7 +81,7 @@ def _cycle(turn: Turn, number: int) -> None:
 
 def run(turn: Turn) -> Samples:
     """Prints the gauges, and fails if one still grows. A shortened run only exercises the steps."""
-    turn.start(*FLAGS)
+    turn.start(*FLAGS, variable="MIMALLOC_PURGE_DELAY=0")
     for bucket, flags in BUCKETS.items():
         turn.ozone(f"sh bucket create /s3v/{bucket} --layout {flags}")
     for bucket in ("objects", "files"):

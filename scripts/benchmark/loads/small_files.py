@@ -1,6 +1,7 @@
 """The life of many small files with blocks: a lost datanode, packing, fsck, a backup and the deletion of half."""
 
 import json
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -17,6 +18,7 @@ FILES, FILE_BYTES = 10_000_000, 512
 DIRECTORIES = 49
 # Hadoop's client takes five times as long per file, so it writes only this share.
 HADOOP_SHARE = 1 / (DIRECTORIES + 1)
+SETTLE_SECONDS = 30
 HALVES = ("kept", "deleted")
 FLAGS = (
     f"--datanodes={ERASURE_CODE_DATANODES + 1}",
@@ -34,7 +36,12 @@ def _volume_sizes(turn: Turn) -> dict[str, int]:
 
 
 def _space(turn: Turn) -> int:
-    return sum(_volume_sizes(turn).values())
+    """Returns the disk space once it no longer falls, because a replica's files outlast its container."""
+    before, after = sys.maxsize, sum(_volume_sizes(turn).values())
+    while after < before * 0.99:
+        time.sleep(SETTLE_SECONDS * min(10 * turn.scale, 1))
+        before, after = after, sum(_volume_sizes(turn).values())
+    return after
 
 
 def _s3(turn: Turn, flags: str, directory: str) -> Sample:

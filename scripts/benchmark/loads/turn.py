@@ -36,11 +36,12 @@ class Turn:
         """Returns the option of `ozone freon` for a scaled duration."""
         return f"--duration={self.count(round(seconds * 1000), 500)}ms"
 
-    def start(self, *flags: str) -> Sample:
-        """Starts the cluster, and returns the time until it accepts writes."""
+    def start(self, *flags: str, variable: str = "") -> Sample:
+        """Starts the cluster, with `variable` as NAME=VALUE, and returns the time until it accepts writes."""
         (self.directory / "data/cluster.env").unlink(missing_ok=True)
         began = time.monotonic()
-        self.cluster = o3.start(self._stack, self.directory, self.program, ["--processes", *flags], self._wrapper)
+        wrapper = [*self._wrapper, *(["env", variable] if variable else [])]
+        self.cluster = o3.start(self._stack, self.directory, self.program, ["--processes", *flags], wrapper)
         self.ozone("admin safemode wait --wait-timeout=10min")
         return Sample(time.monotonic() - began, server_memory_bytes=resident_bytes(self.cluster.pids))
 
