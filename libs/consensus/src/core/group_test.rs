@@ -174,6 +174,21 @@ mod replication {
     }
 
     #[test]
+    fn caches_only_the_entries_that_a_follower_lacks() {
+        let mut group = Group::with_leader(3);
+        let cached = |group: &mut Group| [1, 2, 3].map(|id| group.raft(id).log.cached_entries());
+        group.isolated.insert(3);
+        group.propose(1, "a");
+        group.propose(1, "b");
+        group.run_until_idle();
+        assert_eq!(cached(&mut group), [2, 0, 0]);
+        group.isolated.clear();
+        group.advance(2 * ELECTION_TIMEOUT);
+        assert_eq!(group.peer(3).applied_data(), [b"a", b"b"]);
+        assert_eq!(cached(&mut group), [0, 0, 0]);
+    }
+
+    #[test]
     fn commits_on_two_followers_before_the_leader_has_persisted() {
         let mut group = Group::with_leader(3);
         group.peer(1).sync_stalled = true;

@@ -1,5 +1,5 @@
-//! The in-memory part of the log: the term of every entry, all unpersisted entries and a bounded cache of recent
-//! persisted entries.
+//! The in-memory part of the log: the term of every entry, all unpersisted entries and a bounded cache of the
+//! persisted entries that are still to be applied or replicated.
 //!
 //! ```text
 //! compacted           persisted          submitted     last
@@ -210,9 +210,19 @@ impl Log {
     pub(super) fn compact_to(&mut self, index: Index) {
         debug_assert!(index <= self.persisted, "entry {index} must be persisted before it is compacted");
         self.terms.compact_to(index);
-        while self.cache.front().is_some_and(|entry| entry.id.index <= index) {
+        self.evict_to(index);
+    }
+
+    /// Drops the cached entries up to `index`, except those that are not yet persisted.
+    pub(super) fn evict_to(&mut self, index: Index) {
+        while self.cache.front().is_some_and(|entry| entry.id.index <= index.min(self.persisted)) {
             self.pop_front();
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn cached_entries(&self) -> usize {
+        self.cache.len()
     }
 
     pub(super) fn has_unsaved(&self) -> bool {

@@ -283,6 +283,7 @@ impl Raft {
     pub fn output<L: ReadLog>(&mut self, log: &L) -> Result<Output, L::Error> {
         self.start_read_round();
         self.replicate(log)?;
+        self.evict_unneeded_entries();
         let role = self.role();
         let mut output = Output {
             number: self.last_output + 1,
@@ -319,7 +320,18 @@ impl Raft {
         }
         let entries = self.log.read(self.last_applied.next(), to, bytes_max, log)?;
         self.last_applied = entries.last().map_or(self.last_applied, |entry| entry.id.index);
+        self.evict_unneeded_entries();
         Ok(entries)
+    }
+
+    /// Evicts the entries that are applied and, on a leader, that every follower has. A follower that is elected later
+    /// reads from its disk what the others lack.
+    fn evict_unneeded_entries(&mut self) {
+        let unneeded = match &self.state {
+            State::Leader(lead) => lead.progress.values().map(|it| it.matched).fold(self.last_applied, Index::min),
+            State::Follower(_) | State::Candidate(_) => self.last_applied,
+        };
+        self.log.evict_to(unneeded);
     }
 
     /// Returns a summary of this member's state.

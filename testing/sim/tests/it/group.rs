@@ -23,8 +23,8 @@ fn registers_stay_linearizable_under_faults() {
 
 #[test]
 fn removals_in_quick_succession_are_all_replaced() {
-    // This seed removes four members within two seconds, and so passes the limit on members.
-    assert_eq!(check(1_545, false).unwrap().members, 9);
+    // This seed has a removal to replace when it reaches the limit of 8 members, and so passes that limit.
+    assert_eq!(check(737, false).unwrap().members, 9);
 }
 
 #[test]
