@@ -177,7 +177,7 @@ mod tests {
 
         let name = |n: u64| Bytes::from(format!("top/{}/{}/{n:03}", n / 21, n / 7 % 3));
         let (volume, bucket) = (address.volume.clone(), address.bucket.clone());
-        let options = &FillOptions { volume, bucket, keys: 100, name: &name, threads: 2, progress: &|_| () };
+        let options = &FillOptions { volume, bucket, keys: 100, name: &name, threads: 7, progress: &|_| () };
         let bucket = find_bucket(store, address).unwrap();
         let job = Load { options, settings: &SETTINGS, address, bucket, store, first: stamp(2), dir: dir.path() };
         load(&job).unwrap();

@@ -1,7 +1,7 @@
 //! Bulk-loads keys into a stopped OM, for scale tests in which creating the keys by RPC would take hours.
 //!
 //! ```text
-//!  key names 0, 1, 2, … ─▶ threads write sorted files of a million rows each
+//!  key names 0, 1, 2, … ─▶ threads write sorted files of up to a million rows each
 //!    ─▶ the store ingests the files ─▶ the result becomes the group's new state
 //! ```
 //! No key has a block, so all can be read, listed and deleted like any other. An object store gets empty `objects`, and
@@ -37,8 +37,8 @@ use crate::server::{member_config, open_member, store_options};
 use crate::tables::TABLES;
 use crate::tables::bucket::BucketRow;
 
-/// Number of rows per sorted file, about 60 MB.
-const ROWS_PER_FILE: u64 = if cfg!(test) { 16 } else { 1 << 20 };
+/// Maximum number of rows per sorted file, about 60 MB.
+const ROWS_PER_FILE_MAX: u64 = 1 << 20;
 
 /// The keys that [`fill`] creates, and how it writes them.
 pub struct FillOptions<'a> {
@@ -156,29 +156,31 @@ impl Load<'_> {
         write_part: impl Fn(Range<u64>, &mut Digest) -> Result<(), CoreError> + Sync,
     ) -> Result<u64, CoreError> {
         let FillOptions { keys, threads, progress, .. } = *self.options;
+        let threads = threads.max(1);
+        let part_keys = keys.div_ceil(threads as u64).clamp(1, ROWS_PER_FILE_MAX);
         let (next, written) = (AtomicU64::new(0), AtomicU64::new(0));
         let write_parts = || -> Result<u64, CoreError> {
             let mut combined = 0;
             loop {
-                let start = next.fetch_add(ROWS_PER_FILE, Ordering::Relaxed);
+                let start = next.fetch_add(part_keys, Ordering::Relaxed);
                 if start >= keys {
                     return Ok(combined);
                 }
-                let (count, mut digest) = (ROWS_PER_FILE.min(keys - start), Digest::new(CrcAlgorithm::Crc64Nvme));
+                let (count, mut digest) = (part_keys.min(keys - start), Digest::new(CrcAlgorithm::Crc64Nvme));
                 write_part(start..start + count, &mut digest)?;
                 combined ^= digest.finalize();
                 progress(written.fetch_add(count, Ordering::Relaxed) + count);
             }
         };
         let digest = std::thread::scope(|scope| {
-            let threads = Vec::from_iter((0..threads.max(1)).map(|_| scope.spawn(write_parts)));
+            let threads = Vec::from_iter((0..threads).map(|_| scope.spawn(write_parts)));
             threads.into_iter().try_fold(0, |combined, thread| {
                 let panicked = |_| Err(Error::internal("failed to load keys: a writer thread panicked").into());
                 thread.join().unwrap_or_else(panicked).map(|digest| combined ^ digest)
             })
         })?;
         for table in tables {
-            let files = (0..keys).step_by(ROWS_PER_FILE as usize).map(|start| self.path(*table, start));
+            let files = (0..keys).step_by(part_keys as usize).map(|start| self.path(*table, start));
             self.store.ingest(*table, &Vec::from_iter(files))?;
         }
         Ok(digest)
