@@ -15,7 +15,7 @@ SAVED_RESULTS = {
     "files": "docs/benchmarks-files.json",
     "tpcds": "docs/benchmarks-tpcds.json",
 }
-README_REGIONS = ("headlines", "scaling")
+README_REGIONS = ("lead", "headlines", "scaling")
 SCALING = ("benchmark-scaling.svg", "Throughput of each system with 3, 6 and 12 storage hosts on limited links")
 SUMMARY = ("benchmark-summary.svg", "O3's speed and CPU efficiency as multiples of the best peer's")
 # The chart at the top of a region, and its description.

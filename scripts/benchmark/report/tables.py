@@ -138,6 +138,23 @@ def optional_loads(results: Results) -> str:
     return table(["Work", *columns], rows)
 
 
+def _lead(results: Results) -> str:
+    def times(workload: str) -> str:
+        return number(against_best_peer(results, workload, rate)[0], "×")
+
+    hdfs = (
+        f"**Beside HDFS,** O3 creates small files at {times('fs-create')} its speed, and stats them at "
+        f"{times('fs-stat')}. TestDFSIO writes at {times('dfsio-write')} and reads at {times('dfsio-read')}, and "
+        f"TeraSort runs at {times('terasort')}."
+    )
+    s3 = (
+        f"**Over S3,** O3 writes objects of 4 KiB at {times('s3-put')} the speed of the fastest of MinIO, Garage and "
+        f"SeaweedFS, and reads them at {times('s3-get')}. For 10 MiB, the [figures](#performance) are "
+        f"{times('s3-put-large')} and {times('s3-get-large')}."
+    )
+    return f"{_wrap(hdfs)}\n\n{_wrap(s3)}"
+
+
 def _headlines(results: Results) -> str:
     def cells(workload: str, metric: Metric, cell: Cell) -> list[str]:
         factor, peer = against_best_peer(results, workload, metric)
@@ -172,5 +189,6 @@ def regions(results: Results, prices: Prices) -> dict[str, str]:
         "cost": _cost(results, prices),
         "memory": _memory(results),
         "secure": _secure(results),
+        "lead": _lead(results),
         "headlines": _headlines(results),
     }

@@ -98,6 +98,7 @@ class RenderingTest(unittest.TestCase):
         texts = pages.updated_pages(complete_results(), Prices(), ROOT)
         readme, page = texts[ROOT / "README.md"], texts[ROOT / "docs/benchmarks.md"]
         self.assertIn("| S3 PUT 4 KiB | 500/s | 500/s (MinIO) | 100 µs | 100 µs (MinIO) |", readme)
+        self.assertIn("**Beside HDFS,** O3 creates small files at 1.00× its speed", readme)
         drawn = {*charts.charts(complete_results()), *charts.charts(replace(complete_results(), command="links"))}
         self.assertEqual(set(re.findall(r"images/(benchmark.*svg)", page)), drawn)
 
