@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use ozone_cluster::{ClusterSpec, Ports};
+use ozone_common::telemetry::print_stderr;
 use ozone_server::{DATANODES_MAX, MANAGERS_MAX};
 
 /// The arguments of `ozone dev`.
@@ -139,6 +140,22 @@ impl HomeArgs {
             }
         }
     }
+
+    /// Like [`Self::path`], and warns if the default is not the cluster whose `cluster.env` the shell has sourced.
+    fn existing_path(&self) -> anyhow::Result<PathBuf> {
+        let path = self.path()?;
+        if self.data.is_none()
+            && let Some(sourced) = std::env::var_os("OZONE_DATA").map(PathBuf::from)
+            && sourced.canonicalize().is_ok_and(|sourced| !path.canonicalize().is_ok_and(|path| path == sourced))
+        {
+            print_stderr(format_args!(
+                "warning: using {}; for this shell's cluster in {}, add --data \"$OZONE_DATA\"",
+                path.display(),
+                sourced.display()
+            ));
+        }
+        Ok(path)
+    }
 }
 
 impl StartArgs {
@@ -174,8 +191,8 @@ impl StartArgs {
 /// Runs the command.
 pub fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     match &args.command {
-        Some(DevCommand::Stop(home)) => stop::run(&home.path()?),
-        Some(DevCommand::Status { home, json }) => status::run(&home.path()?, *json),
+        Some(DevCommand::Stop(home)) => stop::run(&home.existing_path()?),
+        Some(DevCommand::Status { home, json }) => status::run(&home.existing_path()?, *json),
         None if args.start.detach && !args.start.detached => start::detach(),
         None => start::run(&args.start),
     }

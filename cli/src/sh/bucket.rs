@@ -174,6 +174,15 @@ impl LinkArgs {
             om::CreateBucket { address: Some(address), source: Some(source), create_volume, ..Default::default() };
         with_om(cluster, &self.link, async |connection| {
             let info = connection.client.create_bucket(&connection.context(), request).await?;
+            if !output.is_apache {
+                let request = om::InfoBucket { address: info.source.clone() };
+                // A link needs no access to its source, so no other failure concerns this command.
+                if let Err(error) = connection.client.info_bucket(&connection.context(), request).await
+                    && is_broken_link(&error)
+                {
+                    print_stderr(format_args!("warning: the link leads to no bucket yet: {}", error.message));
+                }
+            }
             Ok(output.show(&BucketJson::from(&info), || format!("link {} created", path(&info)))?)
         })
     }

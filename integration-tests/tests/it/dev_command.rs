@@ -67,6 +67,12 @@ fn restart_preserves_addresses_and_data() {
         let pid = cluster.pids()[0].1.to_string();
         assert!(line.contains("is already running") && line.contains(&pid), "{line}");
 
+        let home = tempfile::tempdir().expect("failed to create a directory");
+        let mut stop = Command::new(program());
+        stop.args(["dev", "stop"]).env("HOME", home.path()).env("OZONE_DATA", cluster.data());
+        let warning = String::from_utf8(stop.output().expect("failed to run ozone").stderr).expect("not UTF-8");
+        assert!(warning.contains("add --data \"$OZONE_DATA\""), "{warning}");
+
         run(&mut aws(&cluster, ["s3", "mb", "s3://kept"]));
         let before = cluster.environment().clone();
         let output = run(&mut cluster.dev("stop"));

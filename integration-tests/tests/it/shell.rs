@@ -33,6 +33,14 @@ pub fn assert_fails(cluster: &Cluster, line: &str, code: i32, expected: &str) {
     }
 }
 
+/// Asserts that a command succeeds, and returns its stderr.
+fn warnings(cluster: &Cluster, line: &str) -> String {
+    let Output { status, stderr, .. } = cluster.ozone(&words(line)).output().unwrap();
+    let stderr = String::from_utf8(stderr).unwrap();
+    assert!(status.success(), "{line}: {stderr}");
+    stderr
+}
+
 fn write_random_file(path: &Path, length: usize) {
     let mut state = length as u64 + 1;
     let bytes: Vec<u8> = std::iter::repeat_with(|| {
@@ -383,7 +391,12 @@ fn quotas(cluster: &Cluster) {
 fn links(cluster: &Cluster) {
     ok(cluster, "sh volume create /elsewhere");
     ok(cluster, "sh bucket create /elsewhere/linked");
-    ok(cluster, "sh bucket link /elsewhere/linked /s3v/link");
+    assert_eq!(warnings(cluster, "sh bucket link /elsewhere/linked /s3v/link"), "");
+    assert!(warnings(cluster, "sh bucket link /elsewhere/mistyped /s3v/dangling").contains("leads to no bucket"));
+    ok(cluster, "sh bucket delete /s3v/dangling");
+    ok(cluster, "sh bucket addacl /s3v/link -a user:reader:r");
+    assert!(warnings(cluster, "sh bucket removeacl /s3v/link -a user:raeder:r").contains("nothing was removed"));
+    assert!(!warnings(cluster, "sh bucket removeacl /s3v/link -a user:reader:r").contains("warning"));
     run(&mut aws(cluster, ["s3", "cp", "Cargo.toml", "s3://link/k"]));
     assert!(ok(cluster, "sh key cat /elsewhere/linked/k").contains("ozone-integration-tests"));
     let info = json(cluster, "sh bucket info /s3v/link");

@@ -315,7 +315,8 @@ impl Resolver<'_> {
             (_, None) => false,
         };
         if is_occupied && !resolved.to.is_empty() && !resolved.overwrite {
-            let text = format!("`{}` already exists; choose another path, or overwrite it", lossy(&resolved.to));
+            let text =
+                format!("`{}` already exists; choose another path, or overwrite it (--overwrite)", lossy(&resolved.to));
             return Err(Error::new(ErrorCode::KeyAlreadyExists, text).into());
         }
         if let Some(missing) = top.first_missing
