@@ -316,7 +316,7 @@ impl Resolver<'_> {
         };
         if is_occupied && !resolved.to.is_empty() && !resolved.overwrite {
             let text =
-                format!("`{}` already exists; choose another path, or overwrite it (--overwrite)", lossy(&resolved.to));
+                format!("`{}` already exists; choose another path, or use the overwrite option", lossy(&resolved.to));
             return Err(Error::new(ErrorCode::KeyAlreadyExists, text).into());
         }
         if let Some(missing) = top.first_missing
