@@ -4,9 +4,9 @@
 //! `SO_REUSEADDR`. A search for a free port binds without that option and fails, so two clusters that start at the same
 //! time never choose the same port.
 //!
-//! A fixed port is bound with `SO_REUSEADDR`, because connections of the previous run may be in `TIME_WAIT`. That bind
-//! would also succeed on a reserved port, so each reservation also has a claim: an abstract Unix socket named after the
-//! address, which only one process can bind.
+//! A fixed or preferred port is bound with `SO_REUSEADDR`, because connections of an earlier cluster may be in
+//! `TIME_WAIT`. That bind would also succeed on a reserved port, so each reservation also has a claim: an abstract Unix
+//! socket named after the address, which only one process can bind.
 //!
 //! Free ports are chosen below the kernel's ephemeral port range. A port in that range that is free now may be in use
 //! by an outgoing connection when the cluster restarts.
@@ -116,8 +116,7 @@ fn reserve(
     match choice {
         PortChoice::Fixed(port) => {
             address.set_port(port);
-            // Set `SO_REUSEADDR`, so that connections of a previous run in `TIME_WAIT` do not block the port.
-            return match bind_and_claim(address, true) {
+            return match bind_and_claim(address, choice) {
                 Ok(reservation) => Ok((address, reservation)),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     Err(Error::PortInUse { port, listener: purpose.listener.clone(), flag: purpose.flag })
@@ -127,7 +126,7 @@ fn reserve(
         }
         PortChoice::Preferred(port) => {
             address.set_port(port);
-            if let Ok(reservation) = bind_and_claim(address, false) {
+            if let Ok(reservation) = bind_and_claim(address, choice) {
                 return Ok((address, reservation));
             }
         }
@@ -138,7 +137,7 @@ fn reserve(
         let mut random = [0; 4];
         rng.fill(&mut random);
         address.set_port(RANDOM_PORT_MIN + (u32::from_le_bytes(random) % u32::from(end - RANDOM_PORT_MIN)) as u16);
-        match bind_and_claim(address, false) {
+        match bind_and_claim(address, PortChoice::Any) {
             Ok(reservation) => return Ok((address, reservation)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(fail(address, error)),
@@ -147,15 +146,15 @@ fn reserve(
     Err(fail(address, io::Error::new(io::ErrorKind::AddrInUse, "no free port found")))
 }
 
-/// Binds and claims `address`. With `reuse_address`, the bind succeeds even if other sockets are bound to the address,
-/// provided that none of them listens.
-fn bind_and_claim(address: SocketAddr, reuse_address: bool) -> io::Result<Reservation> {
+/// Binds and claims `address`. Unless any port would do, the bind succeeds even if other sockets are bound to the
+/// address, provided that none of them listens.
+fn bind_and_claim(address: SocketAddr, choice: PortChoice) -> io::Result<Reservation> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(reuse_address)?;
+    socket.set_reuseaddr(choice != PortChoice::Any)?;
     socket.bind(address)?;
     // Allow the role to bind the same address from now on.
     socket.set_reuseaddr(true)?;
-    let claim = claim(address, if reuse_address { CLAIM_TIMEOUT } else { Duration::ZERO })?;
+    let claim = claim(address, if matches!(choice, PortChoice::Fixed(_)) { CLAIM_TIMEOUT } else { Duration::ZERO })?;
     Ok(Reservation { _socket: socket, _claim: claim })
 }
 
@@ -194,7 +193,7 @@ mod tests {
     async fn only_the_role_can_bind_a_reserved_port() {
         let (address, reservation) = reserve_local(PortChoice::Any).unwrap();
         // Another search cannot get the port, either at random or as its preferred port.
-        assert!(bind_and_claim(address, false).is_err());
+        assert!(bind_and_claim(address, PortChoice::Any).is_err());
         let (other, _) = reserve_local(PortChoice::Preferred(address.port())).unwrap();
         assert_ne!(other.port(), address.port());
         // The role can listen on the reserved port, and keeps listening after the reservation is dropped.
@@ -218,6 +217,17 @@ mod tests {
         drop(listener);
         reserve_local(PortChoice::Fixed(address.port())).unwrap();
         reserve_local(PortChoice::Preferred(1)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn closed_connections_do_not_block_a_preferred_port() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        // The side that closes first keeps the port.
+        drop(listener.accept().unwrap());
+        drop(listener);
+        assert_eq!(reserve_local(PortChoice::Preferred(address.port())).unwrap().0, address);
     }
 
     #[tokio::test]
