@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use super::fsck;
@@ -41,6 +42,9 @@ impl Command {
                 Ok(output.show(&status, || status.describe())?)
             }
             Self::Report => {
+                if fetch(&connection).await?.is_none() {
+                    print_stderr(format_args!("warning: no restore is in progress; checking the cluster as it is"));
+                }
                 let checked = fsck::check(&connection, om::StartFsck::default()).await?;
                 fsck::print(&connection, output, &checked).await
             }

@@ -312,6 +312,7 @@ def test_restore_reports_freed_keys_and_holds_later_blocks(servers, directory):
     (directory / "orphan").write_bytes(bytes(100_000))
     first.run(f"sh key put /s3v/replicated/orphan {directory / 'orphan'}")
     first.fails("admin restore release --yes", "nothing to release")
+    assert "no restore is in progress" in first.attempt("admin restore report").stderr
     before = {container["containerID"] for container in model.containers("EC-PACKED")}
     model.delete("deleted/")
     model.pack()
