@@ -64,6 +64,8 @@ impl<L: Log> AccessService<L> {
     }
 
     pub(super) async fn ranger_status(&self) -> Result<Bytes, Error> {
+        // Only the leader polls the sources, and so knows their errors.
+        self.shared.log.require_leader().await?;
         let (rows, bound) = self.shared.read_blocking(|view| Ok((ranger::all(view)?, bound_buckets(view)?))).await?;
         let configured = &self.shared.config.ranger;
         let names = configured.keys().chain(rows.iter().map(|(name, _)| name));
