@@ -503,14 +503,6 @@ async fn a_bad_document_and_a_restart_keep_the_last_policies() {
 }
 
 #[tokio::test]
-async fn a_follower_refers_the_status_to_the_leader() {
-    let Bound { lake, .. } = &Bound::new("hdfs", &[allow("bob", RWX, "/")]).await;
-    lake.0.om.shared.log.is_leader.store(false, std::sync::atomic::Ordering::SeqCst);
-    let error = lake.run("root", Op::GetRangerStatus(om::GetRangerStatus {})).await.unwrap_err();
-    assert_eq!(error.code, ErrorCode::NotLeader);
-}
-
-#[tokio::test]
 async fn a_service_without_settings_keeps_its_policies_while_a_bucket_is_bound() {
     let bound = Bound::new("hdfs", &[deny("bob", "read", "/open")]).await;
     let lake = Lake(bound.lake.0.rebuild(|shared| shared.config.ranger.clear()));

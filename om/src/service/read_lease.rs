@@ -26,7 +26,8 @@ impl<L: Log> BlockService<L> {
                 "cannot renew read leases of {count} blocks; the limit is {RENEWED_MAX}"
             )));
         }
-        // Only the leader purges, so only its leases count.
+        // Only the leader purges, so only its leases count. The barrier confirms that it still leads.
+        self.shared.log.require_leader().await?;
         self.shared.log.read_barrier().await?;
         let now_ms = self.shared.now_ms();
         let checked = request.blocks.into_iter().map(|leased| self.check_lease_token(leased, now_ms));

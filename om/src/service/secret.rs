@@ -152,8 +152,12 @@ impl<L: Log> UserService<L> {
             Some(key) if request.is_unverified => {
                 secret.is_use_due = self.access.key_uses.is_due(&request.access_key, &key, now_ms);
             }
-            Some(key) => self.access.key_uses.note(&request.access_key, &key, now_ms),
-            None => {}
+            Some(key) if self.access.key_uses.is_due(&request.access_key, &key, now_ms) => {
+                // Only the leader stores its notes.
+                self.shared.log.require_leader().await?;
+                self.access.key_uses.note(&request.access_key, &key, now_ms);
+            }
+            _ => {}
         }
         let level = StrictLevel::read(&view)?;
         secret.strict_access = level >= StrictLevel::One;

@@ -38,6 +38,8 @@ fn require_self_or_admin(context: &Context<'_>, user: &str) -> Result<bool, Erro
 
 impl<L: Log> UserService<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
+        // Only the leader knows the uses of access keys that are not stored yet.
+        self.shared.log.require_leader().await?;
         let admins = self.shared.config.with_admins(<[String]>::to_vec);
         let now_ms = self.shared.now_ms();
         let mut page = self.shared.read_blocking(move |view| Ok(user::list(view, &request, admins, now_ms)?)).await?;
@@ -65,6 +67,7 @@ impl<L: Log> UserService<L> {
     pub(super) async fn get_user(&self, context: &Context<'_>, request: om::GetUser) -> Result<Bytes, Error> {
         let is_self = require_self_or_admin(context, &request.user)?;
         let name = check_identity_name(request.user, "user")?;
+        self.shared.log.require_leader().await?;
         let asserted = if is_self { &context.identity.asserted_groups[..] } else { &[] };
         let mut external_groups = self.access.standing(&name, asserted).await?.groups;
         external_groups.sort_unstable();

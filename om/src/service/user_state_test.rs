@@ -1,6 +1,7 @@
 //! Tests the suspension and deletion of users, and the expiry and last use of access keys.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ozone_common::ErrorCode::{self, InvalidArgument, InvalidToken, PermissionDenied, SecretNotFound};
 use ozone_iam::session::SessionClaims;
@@ -259,6 +260,11 @@ async fn the_last_use_costs_one_entry_per_hour_and_survives_a_restart() {
     };
     assert!(is_due(&fixture).await);
     assert_eq!(last_use(&fixture, "alice").await, 0);
+
+    // A follower would discard its note of the use.
+    fixture.om.shared.log.is_leader.store(false, Ordering::SeqCst);
+    assert_eq!(fixture.lookup_error("bob").await, Some(ErrorCode::NotLeader));
+    fixture.om.shared.log.is_leader.store(true, Ordering::SeqCst);
 
     let start_ms = fixture.om.shared.now_ms();
     for (pause_ms, entries, expected_ms) in [(0, 1, start_ms), (HOUR_MS - 1, 0, start_ms), (1, 1, start_ms + HOUR_MS)] {

@@ -83,7 +83,7 @@ async fn work_as(fixture: &ServiceFixture, user: &str) -> om::BucketWork {
 }
 
 #[tokio::test]
-async fn a_follower_sends_workers_and_their_observers_to_the_leader() {
+async fn a_follower_redirects_the_calls_that_use_the_leaders_memory() {
     let fixture = converting("ONE").await;
     fixture.om.shared.log.is_leader.store(false, Ordering::SeqCst);
     for (peer, op) in [
@@ -91,6 +91,11 @@ async fn a_follower_sends_workers_and_their_observers_to_the_leader() {
         (worker(1), Op::ReportWork(om::ReportWork::default())),
         (client(2, "root"), Op::GetBucketWork(om::GetBucketWork { bucket: address() })),
         (client(2, "root"), Op::GetWorkSummary(om::GetWorkSummary {})),
+        (client(2, "root"), Op::GetRangerStatus(om::GetRangerStatus {})),
+        (client(2, "root"), Op::RenewRead(om::RenewRead::default())),
+        (client(2, "root"), Op::RecoverLease(om::RecoverLease { bucket: address(), path: "log".into() })),
+        (client(2, "root"), Op::ListUsers(om::ListUsers::default())),
+        (client(2, "root"), Op::GetUser(om::GetUser { user: "root".into() })),
     ] {
         let error = call(&fixture, peer, op).await.unwrap_err();
         assert_eq!((error.code, error.leader.as_deref()), (ErrorCode::NotLeader, Some("leader:9862")));

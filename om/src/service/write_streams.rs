@@ -185,7 +185,8 @@ impl<L: Log> FileService<L> {
         (address, path): (&Address, &KeyName),
         command: Command,
     ) -> Result<(), Error> {
-        self.shared.log.read_barrier().await?;
+        // Gateways poll only the leader for recoveries.
+        self.shared.log.require_leader().await?;
         let address = address.clone();
         let name = path.clone();
         let read = self.shared.read_blocking(move |view| match stream::at_path(view, &address, &name) {

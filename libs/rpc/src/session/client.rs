@@ -1,4 +1,5 @@
-//! The client of a session: one stream to the leader, which carries the calls of all tasks in the process.
+//! The client of a session: one stream to a member, which carries the calls of all tasks in the process. It stays on a
+//! follower until a call fails with `NotLeader`.
 //!
 //! Callers queue their calls under a briefly held lock. When the connection polls the request stream, the stream sends
 //! the queued calls as one batch, and a driver task delivers the replies. Only the driver connects, follows leader
