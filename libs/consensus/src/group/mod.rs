@@ -33,6 +33,8 @@ mod group_test;
 #[cfg(test)]
 mod rebuild_test;
 #[cfg(test)]
+mod retention_test;
+#[cfg(test)]
 mod test_support;
 #[cfg(test)]
 mod time_test;

@@ -28,11 +28,6 @@ fn removals_in_quick_succession_are_all_replaced() {
 }
 
 #[test]
-fn new_voter_gets_a_snapshot_from_a_leader_that_cannot_commit_without_it() {
-    assert!(check(1_798_694_513, false).unwrap().fetches >= 2);
-}
-
-#[test]
 fn same_seed_produces_the_same_run() {
     for seed in 1_000..1_005 {
         let (first, second) = (check(seed, false).unwrap(), check(seed, false).unwrap());
