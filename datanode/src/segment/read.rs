@@ -63,9 +63,19 @@ impl RecordReader<'_> {
         self.open(segment, true)
     }
 
+    fn is_paged(&self, segment: u32) -> Option<bool> {
+        self.replica.totals.lock().segments.get(&segment).map(|segment| segment.paged)
+    }
+
+    /// Like [`Self::open`], but only for a file that is open already.
+    fn cached(&self, segment: u32, reads_ahead: bool) -> Option<(Arc<dyn DiskFile>, bool)> {
+        let paged = self.is_paged(segment)?;
+        Some((self.volume.files.cached(self.replica.id, segment, !paged || reads_ahead)?, paged))
+    }
+
     /// Returns a segment's file, and whether it is a bulk segment. `reads_ahead` applies only to bulk segments.
     fn open(&self, segment: u32, reads_ahead: bool) -> Result<(Arc<dyn DiskFile>, bool), Error> {
-        let paged = self.replica.totals.lock().segments.get(&segment).map(|segment| segment.paged);
+        let paged = self.is_paged(segment);
         let not_found =
             || Error::new(ErrorCode::Corrupt, format!("segment {segment} of container {} not found", self.replica.id));
         let paged = paged.ok_or_else(not_found)?;
@@ -375,11 +385,11 @@ impl BlockReader {
 
     /// Returns a segment's file, and whether it is a bulk segment.
     fn file(&self, segment: u32, wait: Wait) -> Result<(Arc<dyn DiskFile>, bool), ReadError> {
-        // Opening a file may read its inode, which takes a seek.
-        if wait == Wait::No && self.volume.is_rotational && !self.volume.files.is_open(self.replica.id, segment) {
-            return Err(ReadError::NotCached);
+        match wait {
+            // Opening a file reads the disk. If that hangs on a thread of the runtime, the heartbeats stop too.
+            Wait::No => self.record_reader().cached(segment, !self.caches_chunks).ok_or(ReadError::NotCached),
+            Wait::Yes => Ok(self.record_reader().open(segment, !self.caches_chunks)?),
         }
-        Ok(self.record_reader().open(segment, !self.caches_chunks)?)
     }
 
     /// Starts to load the next bytes of the read, so that the disk gets adjacent chunks as one request.

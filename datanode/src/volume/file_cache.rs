@@ -21,10 +21,13 @@ enum Access {
     Direct,
 }
 
+/// A container, a segment, and how its file is opened.
+type Key = (ContainerId, u32, Access);
+
 #[derive(Default)]
 struct CacheState {
-    /// The files and their last use, keyed by container, segment, and access.
-    files: HashMap<(ContainerId, u32, Access), (Arc<dyn DiskFile>, u64)>,
+    /// The files and their last use.
+    files: HashMap<Key, (Arc<dyn DiskFile>, u64)>,
     /// A counter that increases with every lookup, for LRU eviction.
     tick: u64,
 }
@@ -40,7 +43,7 @@ impl FileCache {
         Self { disk, state: Mutex::default() }
     }
 
-    /// Returns a segment's file. A cache miss opens the file, which rarely blocks.
+    /// Returns a segment's file. A cache miss blocks on disk I/O.
     pub(crate) fn get(&self, replica: &Replica, segment: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
         self.get_or_open((replica.id, segment, Access::Buffered), || {
             self.disk.open(&replica.segment_path(segment, paged), false)
@@ -62,27 +65,28 @@ impl FileCache {
         })
     }
 
-    /// Returns whether a segment's file is open, so that opening it again needs no disk read.
-    pub(crate) fn is_open(&self, container: ContainerId, segment: u32) -> bool {
-        let state = self.state.lock();
-        [Access::Buffered, Access::NoReadAhead]
-            .iter()
-            .any(|access| state.files.contains_key(&(container, segment, *access)))
+    /// Returns a segment's file if it is open, with or without read-ahead. Never blocks.
+    pub(crate) fn cached(&self, container: ContainerId, segment: u32, reads_ahead: bool) -> Option<Arc<dyn DiskFile>> {
+        self.lookup((container, segment, if reads_ahead { Access::Buffered } else { Access::NoReadAhead }))
+    }
+
+    fn lookup(&self, key: Key) -> Option<Arc<dyn DiskFile>> {
+        let mut state = self.state.lock();
+        state.tick += 1;
+        let tick = state.tick;
+        let (file, last_used) = state.files.get_mut(&key)?;
+        *last_used = tick;
+        Some(file.clone())
     }
 
     fn get_or_open(
         &self,
-        key: (ContainerId, u32, Access),
+        key: Key,
         open_file: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.state.lock();
-        state.tick += 1;
-        let tick = state.tick;
-        if let Some((file, last_used)) = state.files.get_mut(&key) {
-            *last_used = tick;
-            return Ok(file.clone());
+        if let Some(file) = self.lookup(key) {
+            return Ok(file);
         }
-        drop(state);
         let file = open_file()?;
         let mut state = self.state.lock();
         if state.files.len() >= FILES_MAX {
@@ -92,6 +96,7 @@ impl FileCache {
             let oldest = uses.get(FILES_MAX / 4).copied().unwrap_or(u64::MAX);
             state.files.retain(|_, (_, used)| *used >= oldest);
         }
+        let tick = state.tick;
         state.files.insert(key, (file.clone(), tick));
         Ok(file)
     }

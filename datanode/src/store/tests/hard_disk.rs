@@ -130,10 +130,28 @@ fn whole_chunks_are_read_through_the_page_cache_on_an_hdd_or_on_request() {
         fixture.finish(writer, MIB).unwrap();
         assert!(fixture.read(block, 1, MIB).unwrap() == content(block, MIB));
         let read = Read { block, epoch: 1, block_length: length, offset: 0, length, shard: 0 };
-        let mut plan = fixture.store().read(read).unwrap();
-        if let Some(choice) = choice {
-            plan.set_cached(choice);
-        }
-        assert_eq!(plan.next_cached(None).unwrap().is_some(), is_cached, "{media} {choice:?}");
+        let plan = || {
+            let mut plan = fixture.store().read(read).unwrap();
+            if let Some(choice) = choice {
+                plan.set_cached(choice);
+            }
+            plan
+        };
+        plan().next_blocking(None).unwrap();
+        assert_eq!(plan().next_cached(None).unwrap().is_some(), is_cached, "{media} {choice:?}");
+    }
+}
+
+#[test]
+fn a_read_that_must_not_block_opens_no_file() {
+    for media in [Media::Hdd, Media::Ssd] {
+        let mut fixture = fixture_on(media);
+        let block = block(1, 1);
+        fixture.put(block, &content(block, 100)).unwrap();
+        let read = Read { block, epoch: 1, block_length: 100, offset: 0, length: 100, shard: 0 };
+        let plan = || fixture.store().read(read).unwrap();
+        assert!(plan().next_cached(None).unwrap().is_none(), "{media}");
+        plan().next_blocking(None).unwrap();
+        assert!(plan().next_cached(None).unwrap().is_some(), "{media}");
     }
 }
