@@ -19,6 +19,9 @@ use crate::host::join::START_ADVICE;
 use crate::host::{self, SettingsArgs, found};
 use crate::render::TEXT_OUTPUT;
 
+/// A directory that exists in `cluster.certificates` while the command writes there.
+const UNFINISHED: &str = "unfinished";
+
 /// The arguments of `ozone init`.
 #[derive(Args)]
 pub struct InitArgs {
@@ -39,7 +42,8 @@ pub struct InitArgs {
     shared_secret: bool,
     /// Create the certificates for the existing cluster of `cluster.secret_file`, which keeps its ID and its data
     ///
-    /// Stop all roles first. With several `cluster.managers`, repeat the command on each once it has its SCM's directory.
+    /// Stop all roles first. With several `cluster.managers`, begin on the first, and repeat the command on each once it
+    /// has its SCM's directory.
     #[arg(long, conflicts_with_all = ["shared_secret", "disks"])]
     migrate: bool,
 }
@@ -131,7 +135,17 @@ fn migrate(args: &InitArgs, settings: &Settings, secret: &ClusterSecret) -> Resu
     let managers = settings.cluster.managers.len();
     let certificates = match HostCertificates::new(&located, &env).filter(|_| managers > 0) {
         Some(certificates) if managers == 1 || certificates.has_seed()? => certificates,
-        _ => return create_certificates(args, settings, Some(secret)),
+        _ => {
+            // Stopped hosts cannot find each other, so only one of them may create the keys.
+            if let [first, _, ..] = &settings.cluster.managers[..] {
+                ensure!(
+                    settings.manager_name() == Some(first.as_str()),
+                    "only `{first}`, the first of `cluster.managers`, creates the cluster's keys; nothing was changed. \
+                     Run `ozone init --migrate` there, and move each SCM's directory to its host"
+                );
+            }
+            return create_certificates(args, settings, Some(secret));
+        }
     };
     certificates.migrate(secret, args.admin.as_deref())?;
     TEXT_OUTPUT.line(format_args!(
@@ -145,7 +159,8 @@ fn migrate(args: &InitArgs, settings: &Settings, secret: &ClusterSecret) -> Resu
     Ok(())
 }
 
-/// Creates the seed and the first certificate directories. `secret` is that of the cluster to migrate.
+/// Creates the seed and the first certificate directories. `secret` is that of the cluster to migrate. An interrupted
+/// call can be repeated.
 fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&ClusterSecret>) -> Result<()> {
     let env = Env::system();
     let base = match &settings.cluster.certificates {
@@ -155,7 +170,9 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
             std::path::absolute(file)?.with_file_name(DEFAULT_CERTIFICATES)
         }
     };
-    if env.disk.exists(&base) {
+    let marker = base.join(UNFINISHED);
+    let is_resumed = env.disk.exists(&marker);
+    if env.disk.exists(&base) && !is_resumed {
         let names = env.disk.list(&base).with_context(|| format!("failed to list `{}`", base.display()))?;
         ensure!(names.is_empty(), "the certificate directory `{}` is not empty and was not changed", base.display());
     }
@@ -165,7 +182,15 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
     if has_authority {
         holders.push(Holder { directory: base.join("admin"), role: CertificateRole::Admin, id: admin.clone() });
     }
-    let mut issuer = if has_authority { Issuer::generate(secret, &env)? } else { Issuer::generate_keys(secret, &env)? };
+    let failed = || format!("failed to write to `{}`", base.display());
+    env.disk.create_dir_all(&marker).with_context(failed)?;
+    // A directory of the interrupted attempt may have reached its host, so the keys stay the same.
+    let earlier = Issuer::load(holders.iter().map(|holder| holder.directory.as_path()), &env)?;
+    let mut issuer = match earlier.filter(|issuer| secret.is_none_or(|secret| secret.cluster == issuer.cluster)) {
+        Some(issuer) => issuer,
+        None if has_authority => Issuer::generate(secret, &env)?,
+        None => Issuer::generate_keys(secret, &env)?,
+    };
     issuer.create(&holders, &settings.scm)?;
 
     let verb = if secret.is_some() { "migrated" } else { "created" };
@@ -177,9 +202,7 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
         steps.push(format!("Move each SCM's directory to its host, as `{}`.", base.join("scm").display()));
     }
     if has_authority {
-        let roots = base.join(files::ROOTS);
-        let written = env.disk.write_atomic(&roots, issuer.roots().as_bytes());
-        written.with_context(|| format!("failed to write `{}`", roots.display()))?;
+        env.disk.write_atomic(&base.join(files::ROOTS), issuer.roots().as_bytes()).with_context(failed)?;
         text += &format!("  admin/: the certificate of the admin `{admin}`, for OZONE_CERTIFICATES\n");
         text += &format!("  {}: the root certificate, for the users' OZONE_CA_FILE\n", files::ROOTS);
     } else {
@@ -199,6 +222,7 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
         });
         steps.extend(secret.map(|_| format!("Delete `{}` from every host.", settings.cluster.secret_file.display())));
     }
+    env.disk.remove_dir_all(&marker).and_then(|()| env.disk.sync_dir(&base)).with_context(failed)?;
     text += "next steps:";
     text.extend((1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")));
     TEXT_OUTPUT.line(format_args!("{text}"))?;

@@ -19,6 +19,18 @@ def files(host):
     return {path: path.stat().st_mtime_ns for path in host.directory.rglob("*")}
 
 
+def migrate_with_an_interruption(host):
+    """Repeats a migration that was killed before its last file, and checks that it keeps its keys."""
+    host.run("init --migrate")
+    host.fails("init --migrate", "is not empty")
+    roots = host.certificates / "ca.pem"
+    first = roots.read_text()
+    roots.unlink()
+    run(["install", "-d", f"--owner={host.data.stat().st_uid}", host.certificates / "unfinished"])
+    host.run("init --migrate")
+    assert roots.read_text() == first and not (host.certificates / "unfinished").exists()
+
+
 def test_separate_roles_refuse_a_shared_secret_and_migrate(one_host, directory):
     cluster, host = one_host, one_host.first
     cluster.init_insecure()
@@ -97,8 +109,10 @@ def test_servers_refuse_a_shared_secret_and_migrate(namespaces, directory, serve
 
     configure(f'certificates = "data/certificates"\n{secret} true')
     first.fails("server", ADVICE)
-    first.run("init --migrate")
     if managers > 1:
+        hosts[1].fails("init --migrate", f"only `{first.address}`")
+        assert not hosts[1].certificates.exists()
+        migrate_with_an_interruption(first)
         for host in hosts[:managers]:
             run(["install", "-d", f"--owner={host.data.stat().st_uid}", host.certificates])
             run(["mv", first.certificates / f"scm-{host.address}-9860", host.certificates / "scm"])
