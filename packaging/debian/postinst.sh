@@ -18,7 +18,8 @@ use_service_environment() {
         [ -z "$assignment" ] || export "${assignment?}"
     done <<EOF
 $(sed -nE -e ':join' -e '/^\s*[^#;[:space:]].*\\$/{N;s/\\\n//;b join' -e '}' -e 's/\s+$//' \
-        -e "s/=\s*([\"'])(.*)\1\$/=\2/" -e 's/^\s*([A-Za-z_][A-Za-z0-9_]*)\s*=\s*/\1=/p' /etc/ozone/environment)
+        -e '/=\s*".*"$/s/\\(["\\$`])/\1/g' -e "s/=\s*([\"'])(.*)\1\$/=\2/" \
+        -e 's/^\s*([A-Za-z_][A-Za-z0-9_]*)\s*=\s*/\1=/p' /etc/ozone/environment)
 EOF
 }
 

@@ -60,6 +60,9 @@ def test_removed_setting_keeps_the_previous_image_serving(release, values):
     objects.check()
     assert_upgraded(release, values)
     objects.check()
+    # Some CSI drivers refuse a second mount, and a change of the settings needs none.
+    release.refuses(values | removed, HOOK)
+    assert not any("persistentVolumeClaim" in volume for volume in release.pods()[HOOK]["spec"]["volumes"])
     if values is REQUIRED:
         release.upgrade(values | PREVIOUS)
         release.wait_for_rollout()

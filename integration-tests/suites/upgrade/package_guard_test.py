@@ -92,7 +92,7 @@ def test_removed_setting_keeps_the_previous_release_serving(h1):
     variables = h1.machine.path("/etc/ozone/environment")
     variables.write_text('# A comment\n\nOZONE__OM__GRANT_LIFE="10min"')
     assert_held(h1, CONFIGURE, "variable OZONE__OM__GRANT_LIFE")
-    variables.write_text("OZONE__OM__GRANT_TTL='10min'\n")
+    variables.write_text("OZONE__OM__GRANT_TTL='10min'\n" + r'OZONE__OM__ADMINS="[\"root\"]"')
     assert_upgraded(h1, CONFIGURE)
     objects.check()
 

@@ -1,11 +1,15 @@
 {{- /*
-Runs the new image's checks before an upgrade changes anything. The admin's certificate is on the first manager's
-volume, so the hook runs on that pod's node. `lookup` finds nothing under `helm template`, whose users would run the
-hook before an installation too.
+Runs the new image's checks before an upgrade changes anything. `lookup` finds nothing under `helm template`, whose
+users would run the hook before an installation too.
+
+The check of the cluster needs the admin's certificate. Only the first manager's volume has it in every mode and after a
+rotation of the root. Some CSI drivers refuse a second mount, so that check runs only if it is needed.
 */ -}}
 {{- $component := ternary "single" "manager" (eq .Values.mode "single") }}
 {{- $manager := printf "%s-%s-0" (include "ozone.name" .) $component }}
-{{- if and .Values.upgradeChecks (dig "spec" "nodeName" "" (lookup "v1" "Pod" .Release.Namespace $manager)) }}
+{{- $pod := lookup "v1" "Pod" .Release.Namespace $manager }}
+{{- if and .Values.upgradeChecks (dig "spec" "nodeName" "" $pod) }}
+{{- $checksCluster := or .Values.acceptAccessChanges (ne (include "ozone.image" .) (quote (first $pod.spec.containers).image)) }}
 {{- $name := printf "%s-upgrade-check" (include "ozone.name" .) }}
 {{- $values := get .Values $component }}
 {{- $components := include "ozone.components" . | fromYaml }}
@@ -33,7 +37,7 @@ metadata:
     helm.sh/hook: pre-upgrade
     # A pod that has failed stays, for its log.
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   restartPolicy: Never
@@ -44,12 +48,16 @@ spec:
   {{- end }}
   imagePullSecrets: {{- toYaml .Values.image.pullSecrets | nindent 4 }}
   tolerations: {{- toYaml $values.tolerations | nindent 4 }}
+  {{- if $checksCluster }}
   affinity:
     podAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
         - labelSelector:
             matchLabels: {statefulset.kubernetes.io/pod-name: {{ $manager }}}
           topologyKey: kubernetes.io/hostname
+  {{- else }}
+  nodeSelector: {{- toYaml $values.nodeSelector | nindent 4 }}
+  {{- end }}
   securityContext:
     runAsNonRoot: true
     seccompProfile: {type: RuntimeDefault}
@@ -70,14 +78,16 @@ spec:
           {{- range $components }}
           ozone config check --other-host --role {{ join "," . }} || refuse "Correct the values, and upgrade again."
           {{- end }}
+          {{- if $checksCluster }}
           # The image of a downgrade to 0.3.0 has no check of the cluster.
           ozone admin upgrade check --help >/dev/null 2>&1 || exit 0
           {{- if .Values.acceptAccessChanges }}
-          ozone admin upgrade check >/dev/null && exit 0
+          ozone admin upgrade check && exit 0
           ozone admin upgrade accept --yes "$@" || refuse "Follow the advice above. Give any --same-user in sameUsers."
           {{- end }}
           ozone admin upgrade check || refuse "Run the commands above in the pod {{ $manager }}, and upgrade again. \
           In place of 'ozone admin upgrade accept', pass --set acceptAccessChanges=true."
+          {{- end }}
         - sh
         {{- range .Values.sameUsers }}
         {{- /* Kubernetes reads `$$` as one `$`. */}}
@@ -101,8 +111,12 @@ spec:
         - {name: tmp, mountPath: /tmp}
   volumes:
     - name: data
+      {{- if $checksCluster }}
       # Only the mount is read-only, because some CSI drivers refuse a read-only claim beside a writable one.
       persistentVolumeClaim: {claimName: data-{{ $manager }}}
+      {{- else }}
+      emptyDir: {}
+      {{- end }}
     - name: settings
       configMap: {name: {{ $name }}}
     # The check copies the OM's store here.
