@@ -60,6 +60,10 @@ pub mod om {
     pub mod v1 {
         tonic::include_proto!("ozone.om.v1");
         redacted_debug!(LoginSession, PasswordLogin, PutAccessKey, Remote, Segment, VerifyLogin);
+
+        /// The latest release's layout version of the OM's rows, which the OM keeps writing until an admin finalizes
+        /// the upgrade. It serves no earlier one.
+        pub const LAYOUT_FLOOR: u32 = 4;
     }
 }
 

@@ -394,7 +394,7 @@ fn an_om_that_does_not_report_the_acceptance_leaves_the_state_unknown() {
 fn an_om_below_the_floor_is_a_warning() {
     let work = Err(Error::new(ErrorCode::NotSupported, "x"));
     let mut evidence = Evidence { work, access: accepted(0), ..healthy() };
-    each(&mut evidence.om_views, |g| (g.layout, g.layout_known) = (1, super::OM_LAYOUT_FLOOR + 1));
+    each(&mut evidence.om_views, |g| (g.layout, g.layout_known) = (1, ozone_client::proto::om::v1::LAYOUT_FLOOR + 1));
     scm(&mut evidence).is_checked = false;
     let status = assess(&evidence);
     let [problem] = &status.problems[..] else { panic!("{status:#?}") };

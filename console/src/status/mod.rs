@@ -42,4 +42,3 @@ pub use problem::{Problem, ProblemCode, Severity};
 pub use sites::{KeptSnapshot, SiteStatus};
 pub use tasks::{BackgroundTask, BackgroundTasks};
 pub use text::{count, duration, percent_full};
-pub use upgrade::OM_LAYOUT_FLOOR;

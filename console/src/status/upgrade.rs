@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ozone_client::proto::consensus::v1::Group;
+use ozone_client::proto::om::v1::LAYOUT_FLOOR;
 use ozone_client::proto::scm::v1::Overview;
 
 use super::gather::Evidence;
@@ -11,13 +12,10 @@ use super::model::GatewayStatus;
 use super::problem::{Problem, ProblemCode as Code};
 use super::storage::{self, report};
 
-/// The oldest layout version with which the OM of this release serves data.
-pub const OM_LAYOUT_FLOOR: u32 = 4;
-
 /// Returns whether the OM runs this release, and serves no data until its layout is raised.
 pub(super) fn awaits_finalization(evidence: &Evidence) -> bool {
     let mut groups = evidence.om_views.iter().filter_map(|(_, group)| group.as_ref().ok());
-    groups.any(|group| group.layout < OM_LAYOUT_FLOOR && group.layout_known > OM_LAYOUT_FLOOR && is_leaders(group))
+    groups.any(|group| group.layout < LAYOUT_FLOOR && group.layout_known > LAYOUT_FLOOR && is_leaders(group))
 }
 
 /// A follower that is catching up may still have an old layout.

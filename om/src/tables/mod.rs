@@ -45,13 +45,11 @@ pub mod work;
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table, TableOptions};
+pub use ozone_proto::om::v1::LAYOUT_FLOOR;
 use prost::Message;
 
 /// This build's layout version of the rows.
 pub const LAYOUT: u32 = 5;
-/// The latest release's layout version, which the OM keeps writing until an admin finalizes the upgrade. It serves no
-/// earlier one.
-pub const LAYOUT_FLOOR: u32 = 4;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

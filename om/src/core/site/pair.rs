@@ -47,8 +47,8 @@ const SETTINGS: [(SettingKind, &str); 10] = [
 ];
 
 /// Returns how many rollbacks the OM has accepted.
-pub(super) fn recovery(tx: &Tx<'_>) -> Result<Option<u64>, CoreError> {
-    Ok(Some(TIMELINE.head(tx.view)?.recovery))
+pub(super) fn recovery(tx: &Tx<'_>) -> Result<u64, CoreError> {
+    Ok(TIMELINE.head(tx.view)?.recovery)
 }
 
 /// Refuses a source without a pair that was restored since its rules were set. Its destination keeps no record that

@@ -134,7 +134,7 @@ pub(in crate::core) fn set_rules(
         site.role.epoch = site.role.epoch.max(epoch.saturating_add(1));
     }
     site.role.has_rules = true;
-    site.state.rules_recovery = pair::recovery(tx)?;
+    site.state.rules_recovery = Some(pair::recovery(tx)?);
     let partner = destination.and_then(|destination| destination.partner.clone());
     let known = site.state.pair.take();
     let is_same = |pair: &PairRow| partner.as_ref().is_some_and(|partner| partner.is_same(&pair.partner));
@@ -317,7 +317,7 @@ fn promote(tx: &mut Tx<'_>, site: &mut Site, Promote { rules, force }: &Promote)
     // The time orders two promotions if neither site has heard of the other's.
     site.role.epoch = site.role.epoch.max(site.role.peer_epoch).saturating_add(1).max(tx.stamp.now_ms);
     if site.role.has_rules {
-        site.state.rules_recovery = pair::recovery(tx)?;
+        site.state.rules_recovery = Some(pair::recovery(tx)?);
         // The other site may have lost data. A comparison would overwrite the tags and locks that it has not sent.
         if takes_over && site.state.pair.is_some() {
             // That includes one that this site had not finished when it was last the primary.
