@@ -244,9 +244,17 @@ impl Config {
         }
     }
 
+    /// Returns the configured KMS, if there is one.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if its settings are invalid.
+    pub fn kms_source(&self) -> Result<Option<KmsSource>, Error> {
+        KmsSource::new(&self.kms_settings())
+    }
+
     /// Returns a message for each valid setting that weakens security.
     pub fn warnings(&self) -> Vec<String> {
-        let kms = KmsSource::new(&self.kms_settings()).ok().flatten().map(|source| source.warnings());
+        let kms = self.kms_source().ok().flatten().map(|source| source.warnings());
         [kms.unwrap_or_default(), self.oidc_warnings()].concat()
     }
 
@@ -292,7 +300,7 @@ impl Config {
         if !self.plain && self.tls_certificate.is_none() {
             return Err(Error::invalid("s3.plain: can be false only if s3.tls_certificate and s3.tls_key are set"));
         }
-        KmsSource::new(&self.kms_settings())?;
+        self.kms_source()?;
         self.validate_oidc()?;
         check_ranges!("s3.", self;
             connections_max: 1..,

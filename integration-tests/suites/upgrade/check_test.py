@@ -8,7 +8,7 @@ import pytest
 
 from harness.program import assert_failed, attempt, output, program
 from harness.server import form_cluster
-from suites.upgrade.stored import development
+from suites.upgrade.stored import access, development
 
 NOT_READY, UNREACHABLE, USAGE = 5, 4, 2
 BELOW_THE_FLOOR = ["d36e603", "c9a61cb1", "7a78f328", "7a78f328-certificates"]
@@ -124,11 +124,49 @@ def test_two_names_in_use_need_their_own_confirmation(directory):
 
         output(admin(variables, "upgrade accept --yes", *both))
         assert "ACCESS_NOT_ACCEPTED" not in problems(variables)[1]
-        # An accepted cluster needs no copy of its store.
+        # An accepted cluster is ready even if its store cannot be copied.
         shutil.rmtree(directory / "tmp")
-        assert check(variables)["ready"]
+        report = check(variables)
+        assert report["ready"] and "are not listed" in report["notes"][0]
     # The cluster was killed, so only the Raft log has the acceptance.
     assert check(settings)["access"] == "ACCEPTED"
+
+
+def test_readers_of_snapshots_are_named_until_the_upgrade_is_finalized(directory):
+    development.unpack("7ef85f68-level-2", directory)
+    with development.started(directory) as cluster:
+        variables = as_admin(cluster)
+        # The bucket has a public policy.
+        cluster.ozone("sh", "snapshot", "create", "/s3v/open", "s")
+        report = check(variables)
+        assert report["ready"] and subjects(report).keys() == {"SNAPSHOT_POLICIES", "PUBLIC_PAST"}
+        assert all("bucket /s3v/open" in found for found in subjects(report).values())
+        assert "need no acceptance" in output(admin(variables, "upgrade check"))
+    assert check({}, "--data", directory / "data")["changes"] == report["changes"]
+    with development.started(directory) as cluster:
+        variables = as_admin(cluster)
+        output(admin(variables, "upgrade finalize --yes"))
+        assert not check(variables)["changes"]
+    assert not check({}, "--data", directory / "data")["changes"]
+
+
+@pytest.mark.soak
+def test_gateway_that_would_refuse_logins_waits_for_the_acceptance(previous_program, directory):
+    development.unpack("7ef85f68-level-0", directory)
+    with development.started(directory, server=previous_program) as cluster:
+        host = directory / "gateway"
+        shutil.copytree(cluster.data / "cluster.certificates/s3g", host / "certificates/s3g")
+        addresses = {role: json.dumps([cluster.roles[role].address]) for role in ("om", "scm")}
+        (host / "ozone.toml").write_text(
+            f'[cluster]\nroles = ["s3g"]\ncertificates = "certificates"\n'
+            f"[client]\nom_addresses = {addresses['om']}\nscm_addresses = {addresses['scm']}\n"
+            '[s3.oidc]\nissuer = "https://127.0.0.1:1"\nclient_id = "o3"\nuser_claim = "email"\n'
+        )
+        gateway = {"OZONE_CONFIG": str(host / "ozone.toml")}
+        (step,) = check(gateway)["steps"]
+        assert "`s3.oidc`" in step and "upgrade accept" in step
+        output(admin(as_admin(cluster), "upgrade accept --yes", *access.SAME_USERS))
+        assert_failed(admin(gateway, "upgrade check"), "admin's certificate")
 
 
 def test_each_kind_of_host_checks_what_it_can(servers):

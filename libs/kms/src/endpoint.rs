@@ -127,6 +127,13 @@ impl Endpoint {
         })
     }
 
+    pub(super) fn has_presumed_proxy_user(&self) -> bool {
+        self.impersonation == Impersonation::Auto
+            && !self.is_https
+            && self.files.token.is_none()
+            && self.kerberos.is_none()
+    }
+
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.is_https && !self.is_loopback {

@@ -82,6 +82,12 @@ impl Source {
         Ok(file.map(|path| Self(Location::File(path.into()))))
     }
 
+    /// Returns whether requests name their users to a KMS without TLS or credentials, although no setting confirms that
+    /// it accepts the role as a proxy user.
+    pub fn has_presumed_proxy_user(&self) -> bool {
+        matches!(&self.0, Location::Hadoop(endpoint) if endpoint.has_presumed_proxy_user())
+    }
+
     /// Returns a message for each setting that weakens security.
     pub fn warnings(&self) -> Vec<String> {
         match &self.0 {

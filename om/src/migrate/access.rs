@@ -6,6 +6,7 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_response::Op;
@@ -85,11 +86,15 @@ pub(crate) fn steps_before_acceptance(view: &dyn Read) -> Result<Vec<Step>, Core
     Ok(steps)
 }
 
+/// Returns the encoded public access block that blocks policies as S3's default does, but no ACL entries.
+pub fn open_acl_flags() -> Bytes {
+    encode(&PublicAccessBlock { block_public_policy: true, restrict_public_buckets: true, ..Default::default() })
+}
+
 pub(super) fn store_open_acl_flags(tx: &mut Tx<'_>, id: BucketId) -> Result<(), CoreError> {
     let Some(address) = bucket_address(tx.view, id)? else { return Ok(()) };
-    let block = PublicAccessBlock { block_public_policy: true, restrict_public_buckets: true, ..Default::default() };
     let caller = tx.caller.clone();
-    buckets::setting::put(tx, &address, &caller, SettingKind::PublicAccessBlock, Some(encode(&block)))?;
+    buckets::setting::put(tx, &address, &caller, SettingKind::PublicAccessBlock, Some(open_acl_flags()))?;
     cluster_pair::note_change(tx, Some(Defined::Bucket(address)))
 }
 

@@ -4,11 +4,10 @@ use std::io::{self, Write};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use ozone_client::proto::consensus::v1::{Empty, GroupCommand, group_command};
+use ozone_client::proto::consensus::v1::GroupCommand;
 use ozone_client::proto::om::v1::{self as om, SettingKind};
 use ozone_common::telemetry::print_stderr;
-use ozone_server::upgrade::{ACCEPTED_LEVEL, OM_LAYOUT_FLOOR, Section};
-use prost::Message;
+use ozone_server::upgrade::{ACCEPTED_LEVEL, OM_LAYOUT_FLOOR, Section, open_acl_flags};
 use serde::Serialize;
 
 use super::report::{self, Assessment, FINDINGS_MAX};
@@ -114,7 +113,8 @@ pub(super) async fn record(connection: &Connection, assessment: &Assessment) -> 
     for bucket in assessment.report.open_buckets.iter().filter(|_| om.layout == OM_LAYOUT_FLOOR) {
         keep_public_entries(connection, bucket).await.with_context(|| {
             format!(
-                "nothing was accepted: failed to keep the public ACL entries of /{}/{}",
+                "nothing was accepted: failed to keep the public ACL entries of /{}/{}; remove them, or any policy \
+                 that denies you `s3:PutBucketPublicAccessBlock` there, and run the command again",
                 bucket.volume, bucket.bucket
             )
         })?;
@@ -130,9 +130,7 @@ async fn keep_public_entries(connection: &Connection, bucket: &om::BucketAddress
     let (client, kind) = (&connection.client, SettingKind::PublicAccessBlock.into());
     let get = om::GetSetting { address: Some(bucket.clone()), kind };
     if client.get_setting(&connection.context(), get).await?.document.is_none() {
-        let block =
-            om::PublicAccessBlock { block_public_policy: true, restrict_public_buckets: true, ..Default::default() };
-        let put = om::PutSetting { address: Some(bucket.clone()), kind, document: Some(block.encode_to_vec().into()) };
+        let put = om::PutSetting { address: Some(bucket.clone()), kind, document: Some(open_acl_flags()) };
         client.put_setting(&connection.context(), put).await?;
         print_stderr(format_args!("The public ACL entries of /{}/{} keep working.", bucket.volume, bucket.bucket));
     }
@@ -141,8 +139,7 @@ async fn keep_public_entries(connection: &Connection, bucket: &om::BucketAddress
 
 /// Fails if finalizing the SCM would commit the cluster to changes of access that nobody has accepted.
 pub async fn require_accepted(cluster: &ClusterArgs, connection: &Connection) -> Result<()> {
-    let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
-    let scm = connection.client.scm()?.group(&connection.context(), describe).await?;
+    let scm = connection.client.scm()?.group(&connection.context(), GroupCommand::DESCRIBE).await?;
     if scm.layout < scm.layout_known {
         unchanged(cluster, connection).await?;
     }

@@ -9,7 +9,9 @@ use ozone_client::proto::consensus::v1::Group;
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode};
 use ozone_server::ldb::Database;
-use ozone_server::upgrade::{OM_LAYOUT_FLOOR, SCM_LAYOUT_FLOOR, Section, access_report, describe_as, kms_step};
+use ozone_server::upgrade::{
+    OM_LAYOUT_FLOOR, SCM_LAYOUT_FLOOR, Section, access_report, describe_as, kms_step, provider_step,
+};
 use ozone_server::{Role, Settings};
 use serde::Serialize;
 
@@ -19,10 +21,6 @@ use crate::exit;
 use crate::render::Output;
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
-/// The loss of access that comes with this release in every cluster. It closes a leak, and so needs no acceptance.
-const SNAPSHOTS_NOTE: &str = "Users whom a policy lets read snapshots need `s3:GetObjectVersion` and \
-                              `s3:ListBucketVersions` with this release. Anonymous users reach neither snapshots nor \
-                              the trash.";
 
 /// The outcome of the check, which is also the JSON output.
 #[derive(Serialize)]
@@ -157,7 +155,8 @@ impl Readiness {
             text += &format!("The {role} group uses layout version {current}, and needs at least {floor}.\n");
         }
         text += match self.access {
-            Access::Accepted => "The cluster has the current access rules.\n",
+            Access::Accepted if self.changes.is_empty() => "The cluster has the current access rules.\n",
+            Access::Accepted => "The changes above close leaks, and need no acceptance.\n",
             Access::Unchanged => "The current access rules change nobody's access.\n",
             Access::Unaccepted => "The changes of access are not accepted.\n",
             Access::Unknown => "The changes of access could not be read.\n",
@@ -184,8 +183,7 @@ pub(super) fn run(cluster: &ClusterArgs, output: Output, data: Option<&Path>, al
         None => of_cluster(cluster, limit)?,
     };
     if readiness.layouts.iter().all(|layout| layout.role != "om" || layout.current <= OM_LAYOUT_FLOOR) {
-        readiness.notes.push(SNAPSHOTS_NOTE.to_owned());
-        readiness.steps.extend(kms_step(&host_settings(cluster)?.0));
+        readiness.steps.extend(kms_step(&host_settings(cluster)?.0)?);
         readiness.ready &= readiness.steps.is_empty();
     }
     output.show(&readiness, || readiness.describe())?;
@@ -215,6 +213,13 @@ fn of_cluster(cluster: &ClusterArgs, limit: usize) -> Result<Readiness> {
         let assessment = match report::of_running(cluster, &connection, &groups, limit).await {
             // Release 0.1.0 cannot export its store.
             Err(error) if running == Running::Older && has_code(&error, ErrorCode::NotSupported) => None,
+            Ok(accepted) if accepted.report.is_accepted && groups[1].layout == OM_LAYOUT_FLOOR => {
+                // The cluster is ready, whoever loses access, so a store that is too large to copy does not hold it.
+                Some(report::of_copy(cluster, &connection, &groups, limit).await.unwrap_or_else(|error| {
+                    let note = format!("The users who lose snapshots or the trash are not listed: {error:#}.");
+                    Assessment { notes: vec![note], ..accepted }
+                }))
+            }
             assessment => Some(assessment?),
         };
         let layouts = Layout::both(groups[0].layout, groups[1].layout);
@@ -236,19 +241,20 @@ fn has_code(error: &anyhow::Error, code: ErrorCode) -> bool {
     error.downcast_ref::<Error>().is_some_and(|error| error.code == code)
 }
 
-/// Checks the layouts from a host that has no admin's certificate. That can show only that the cluster is not ready.
+/// Checks the layouts and the gateway of a host that has no admin's certificate. That can show only that the cluster is
+/// not ready.
 async fn without_admin(cluster: &ClusterArgs, settings: &Settings) -> Result<Readiness> {
-    let mut layouts = Vec::new();
-    let mut running = Running::Nothing;
-    if let Some((role, directory)) = settings.describing_role() {
-        let config = cluster.config_with_learned_managers()?;
-        let context = CallContext::new("upgrade-check", None, cluster.timeout());
-        let (scm, om) = describe_as(role, &directory, config, &context).await.context("cannot query the managers")?;
-        running = Running::of(&scm);
-        layouts.push(Layout::scm(scm.layout));
-        layouts.extend(om.map(|om| Layout::om(om.layout)));
-    }
-    Ok(Readiness::new("what a host without an admin's certificate can see".to_owned(), running, layouts, None))
+    let source = "what a host without an admin's certificate can see".to_owned();
+    let Some((role, directory)) = settings.describing_role() else {
+        return Ok(Readiness::new(source, Running::Nothing, Vec::new(), None));
+    };
+    let config = cluster.config_with_learned_managers()?;
+    let context = CallContext::new("upgrade-check", None, cluster.timeout());
+    let view = describe_as(role, &directory, config, &context).await.context("cannot query the managers")?;
+    let layouts = [Layout::scm(view.scm.layout)].into_iter().chain(view.om.map(|om| Layout::om(om.layout))).collect();
+    let mut readiness = Readiness::new(source, Running::of(&view.scm), layouts, None);
+    readiness.steps.extend(provider_step(settings).filter(|_| view.takes_unverified_addresses));
+    Ok(readiness)
 }
 
 /// Opens the member in `directories` whose log is the most recent.
@@ -276,7 +282,9 @@ fn of_stores(
     ensure!(layouts[0] <= known[0] && layouts[1] <= known[1], "the data is that of a later release than {RELEASE}");
     let has_settings = has_settings(cluster, &settings);
     let settings = if has_settings { settings.with_stored(&settings.roles(), env)?.settings } else { settings };
-    let report = access_report(&om, &settings, !has_settings, limit)?;
+    let mut report = access_report(&om, &settings, !has_settings, limit)?;
+    // After finalizing, the changes that need no acceptance lie in the past.
+    report.changes.retain(|_| !report.is_accepted || layouts[1] <= OM_LAYOUT_FLOOR);
     let mut notes = Vec::new();
     if !has_settings && !report.is_accepted {
         notes.push("This assumes a secure cluster with default settings. To use its own, pass --config.".to_owned());
@@ -334,10 +342,5 @@ mod tests {
             assert_eq!((readiness.ready, readiness.is_undecided()), (false, is_undecided));
             assert_eq!(readiness.describe().contains("not ready"), !is_undecided);
         }
-    }
-
-    #[test]
-    fn the_status_knows_the_floor() {
-        assert_eq!(ozone_console::status::OM_LAYOUT_FLOOR, OM_LAYOUT_FLOOR);
     }
 }

@@ -27,9 +27,9 @@ use crate::render::Output;
 pub enum Command {
     /// Check whether the cluster is ready for this release, and report who may lose or gain access
     ///
-    /// Changes nothing. Run it with the new program before you restart a host. Unless the changes of access are
-    /// accepted, it copies the OM's store to $TMPDIR. If the cluster is stopped, it reads the directories of this
-    /// host's managers. Exits with code 5 if the cluster is not ready, and with 4 if it could not be queried.
+    /// Changes nothing. Run it with the new program before you restart a host. Until the upgrade is finalized, it
+    /// copies the OM's store to $TMPDIR. If the cluster is stopped, it reads the directories of this host's managers.
+    /// Exits with code 5 if the cluster is not ready, and with 4 if it could not be queried.
     Check {
         /// Read the stopped managers in DIR/om and DIR/scm, instead of connecting to the cluster
         #[arg(long, value_name = "DIR")]

@@ -52,17 +52,27 @@ pub(super) async fn is_accepted(connection: &Connection) -> Result<bool, Error> 
     Ok(connection.client.strict_access(&connection.context(), GetStrictAccess {}).await?.level >= ACCEPTED_LEVEL)
 }
 
-/// Returns the report of the cluster that has these SCM and OM groups. An accepted one needs no copy of the store.
+/// Returns the changes that are left to accept in the cluster that has these SCM and OM groups.
 pub(super) async fn of_running(
+    cluster: &ClusterArgs,
+    connection: &Connection,
+    groups: &[Group; 2],
+    limit: usize,
+) -> Result<Assessment> {
+    match groups[1].layout >= OM_LAYOUT_FLOOR && is_accepted(connection).await? {
+        true => Ok(Assessment::accepted()),
+        false => of_copy(cluster, connection, groups, limit).await,
+    }
+}
+
+/// Returns the report of a running cluster, from a copy of the OM's store.
+pub(super) async fn of_copy(
     cluster: &ClusterArgs,
     connection: &Connection,
     [scm, om]: &[Group; 2],
     limit: usize,
 ) -> Result<Assessment> {
     let (client, is_at_floor) = (&connection.client, om.layout >= OM_LAYOUT_FLOOR);
-    if is_at_floor && is_accepted(connection).await? {
-        return Ok(Assessment::accepted());
-    }
     let (mut settings, env) = host_settings(cluster)?;
     let is_manager = has_settings(cluster, &settings) && !settings.manager_directories(Role::Om(1), &env)?.is_empty();
     if scm.layout >= STORED_SETTINGS_LAYOUT {

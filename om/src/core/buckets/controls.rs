@@ -77,7 +77,7 @@ pub(crate) fn has_public_acl(view: &NamespaceView<'_>, bucket: &BucketRow) -> Re
 }
 
 /// Returns whether the bucket has `BucketOwnerEnforced`.
-fn enforces_owner(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
+pub(crate) fn enforces_owner(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
     Ok(match document(view, bucket, SettingKind::OwnershipControls)?.map(OwnershipControls::decode) {
         Some(Ok(controls)) => controls.ownership() == ObjectOwnership::BucketOwnerEnforced,
         Some(Err(_)) => true,

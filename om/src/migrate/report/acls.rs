@@ -42,11 +42,17 @@ pub(super) fn writers(bucket: &Bucket, keys: &Keys, is_open: bool, found: &mut F
     }
     let past = keys.writers.iter().map(|user| format!("user {user}"));
     let writers = BTreeSet::from_iter(past.chain(bucket.writers()));
-    if !writers.is_empty() {
-        let command = commands::apply(bucket, "object_ownership", r#""ObjectWriter""#);
-        let commands = Vec::from_iter(is_open.then(|| open_acl_flags(bucket)).into_iter().chain([command]));
-        found.add(Change::Writers, bucket, format!("its writers are {}", found.list(writers)), commands);
+    if writers.is_empty() {
+        return;
     }
+    let detail = format!("its writers are {}", found.list(writers));
+    if bucket.policy.is_some() {
+        let detail = format!("{detail}. With `ObjectWriter`, its policy would no longer open their objects to others");
+        return found.add(Change::Writers, bucket, detail, Vec::new());
+    }
+    let command = commands::apply(bucket, "object_ownership", r#""ObjectWriter""#);
+    let commands = Vec::from_iter(is_open.then(|| open_acl_flags(bucket)).into_iter().chain([command]));
+    found.add(Change::Writers, bucket, detail, commands);
 }
 
 pub(super) fn overwrites(bucket: &Bucket, keys: &Keys, found: &mut Findings) {

@@ -11,6 +11,7 @@ use prost::Message;
 use super::policies::PolicyText;
 use super::{Cluster, scan};
 use crate::core::CoreError;
+use crate::core::buckets::controls;
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::{key, setting};
@@ -29,6 +30,8 @@ pub(super) struct Bucket {
     /// Whether a public access block or ownership controls are stored. They replace S3's defaults.
     pub has_block: bool,
     pub has_ownership: bool,
+    /// Whether S3 clients can address the bucket, and its ownership controls enable S3 ACLs.
+    pub has_s3_acls: bool,
     pub prefixes: Vec<(String, PrefixRow)>,
     /// The entries of the bucket's ACL that now give access to someone who is neither an owner nor an admin.
     pub grants: Vec<AclRow>,
@@ -70,6 +73,7 @@ impl Bucket {
             policy: document(SettingKind::Policy)?.map(|text| PolicyText::new(&String::from_utf8_lossy(&text))),
             has_block: block.is_some(),
             has_ownership: document(SettingKind::OwnershipControls)?.is_some(),
+            has_s3_acls: is_s3 && !controls::enforces_owner(&cluster.view, &row)?,
             prefixes,
             admits_public,
             grants: row.acl.iter().filter(is_grant).cloned().collect(),

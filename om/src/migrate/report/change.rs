@@ -100,4 +100,7 @@ changes! {
     SnapshotPolicies "SNAPSHOT_POLICIES" Lose
         "Snapshots obey the policies on versions and tags."
         "Allow `s3:GetObjectVersion` and `s3:ListBucketVersions` to readers of snapshots, and review tests of tags.";
+    PublicPast "PUBLIC_PAST" Lose
+        "Anonymous requests and websites no longer reach snapshots or the trash."
+        "Copy the files that must stay public out of them.";
 }

@@ -1,7 +1,7 @@
 //! The access report: who may lose or gain access when a cluster of an earlier release gets the current access rules.
 //!
 //! The report is a pure function of the OM's rows and a few [`Settings`]. It reads the rows of any release, which
-//! stored a *level*: 0 for the rules of 0.1.x, 1 for those of 0.2.0, and 2 for the current ones.
+//! stored a *level*: 0 for the rules of 0.1.x, 1 for those of 0.2.0, and 2 for those of 0.3.0.
 //!
 //! Rows do not show outside groups, the claims of tokens or actual use. A finding therefore says that access *may*
 //! change, and is left out only if the rows rule the change out. Its commands work on release 0.3.0.
@@ -35,7 +35,7 @@ pub use self::change::Effect;
 use self::keys::Keys;
 use self::policies::IdentityPolicies;
 use self::users::{Pairs, Users};
-pub use super::access::ACCEPTED_LEVEL;
+pub use super::access::{ACCEPTED_LEVEL, open_acl_flags};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::volume::VolumeRow;
 use crate::tables::{self, decode};
@@ -60,7 +60,8 @@ pub struct Settings {
 /// The changes of access that can apply to a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Whether the cluster has the current rules, or an admin has accepted them. There are no changes then.
+    /// Whether the cluster has the rules of level 2, or an admin has accepted them. The changes then concern only
+    /// snapshots and the trash. They close leaks, and need no acceptance.
     pub is_accepted: bool,
     /// The changes, each with at least one finding.
     pub changes: Vec<Section>,
@@ -178,9 +179,7 @@ pub fn build(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Repor
 
 fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report, CoreError> {
     let level = super::access::level(rows)?;
-    if level == ACCEPTED_LEVEL {
-        return Ok(Report { is_accepted: true, ..Report::default() });
-    }
+    let is_accepted = level == ACCEPTED_LEVEL;
     let mut volumes = BTreeMap::new();
     for row in scan::<VolumeRow>(rows, tables::volume::TABLE, &[])? {
         let (name, row) = row?;
@@ -210,6 +209,11 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         if bucket.row.link.is_some() {
             continue;
         }
+        policies::snapshots(cluster, bucket, is_accepted, found);
+        policies::public_past(cluster, bucket, found);
+        if is_accepted {
+            continue;
+        }
         let keys = &Keys::read(cluster, bucket, &mut pairs)?;
         if cluster.has_first_rules {
             let is_open = super::access::needs_open_acl_flags(rows, &bucket.row)?;
@@ -228,7 +232,6 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         acls::locks(bucket, found);
         acls::rewrites(cluster, bucket, keys, found);
         acls::diffs(cluster, bucket, found);
-        policies::snapshots(cluster, bucket, found);
         rules::examine(cluster, bucket, found)?;
     }
     if cluster.has_first_rules {
@@ -241,9 +244,11 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
             found.add(Change::MetricsToken, "setting om.metrics_token_file", detail, Vec::new());
         }
     }
-    users::admin_listings(cluster, &s3_owners, found);
-    users::restrictions(cluster, found);
+    if !is_accepted {
+        users::admin_listings(cluster, &s3_owners, found);
+        users::restrictions(cluster, found);
+    }
     let pairs = pairs.finish(found);
     let changes = std::mem::take(&mut found.sections).into_values().collect();
-    Ok(Report { is_accepted: false, changes, pairs, open_buckets })
+    Ok(Report { is_accepted, changes, pairs, open_buckets })
 }

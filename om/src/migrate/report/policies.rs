@@ -9,6 +9,8 @@ use super::bucket::Bucket;
 use super::change::Change;
 use super::{Cluster, Findings, commands, scan};
 use crate::core::CoreError;
+use crate::tables::acl::AclRow;
+use crate::tables::bucket::{Layout, Versioning};
 use crate::tables::identity::{self, PolicyRow};
 
 /// The statements of a policy.
@@ -96,10 +98,16 @@ impl PolicyText {
         all.filter_map(|principal| principal.trim_end_matches(":root").rsplit([':', '/']).next())
     }
 
+    /// Returns whether the policy may allow anything to an anonymous request.
+    fn may_be_public(&self) -> bool {
+        let names_everyone = |it: &Value| strings(&it["Principal"]).contains(&"*") || it.get("NotPrincipal").is_some();
+        self.statements.iter().any(|it| it["Effect"] == "Allow" && names_everyone(it))
+    }
+
     /// Returns whether the policy may refuse more in the snapshots of `bucket` than it did.
-    fn may_restrict_snapshots(&self, bucket: &Bucket) -> bool {
+    fn may_restrict_snapshots(&self, bucket: &Bucket, is_accepted: bool) -> bool {
         let mut statements = self.statements.iter().filter(|statement| may_cover(statement, &bucket.name));
-        statements.any(|it| mentions(it, "s3:existingobjecttag") || may_refuse_versions(it))
+        statements.any(|it| !is_accepted && mentions(it, "s3:existingobjecttag") || may_refuse_versions(it))
     }
 }
 
@@ -138,17 +146,19 @@ pub(super) fn bucket_account_keys(cluster: &Cluster<'_>, bucket: &Bucket, found:
     }
 }
 
-pub(super) fn snapshots(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) {
-    if bucket.row.last_snapshot == 0 {
+/// With `is_accepted`, the cluster already tests tags in snapshots, and versions in those of versioned buckets.
+pub(super) fn snapshots(cluster: &Cluster<'_>, bucket: &Bucket, is_accepted: bool, found: &mut Findings) {
+    if bucket.row.last_snapshot == 0 || is_accepted && bucket.row.versioning() != Versioning::Off {
         return;
     }
     let mut sources = Vec::new();
     let mut commands = Vec::new();
-    if bucket.policy.as_ref().is_some_and(|policy| policy.may_restrict_snapshots(bucket)) {
+    if bucket.policy.as_ref().is_some_and(|policy| policy.may_restrict_snapshots(bucket, is_accepted)) {
         sources.push("its own policy".to_owned());
         commands.extend(commands::show_bucket_policy(bucket));
     }
-    for (name, _) in cluster.policies.0.iter().filter(|(_, policy)| policy.may_restrict_snapshots(bucket)) {
+    for (name, _) in cluster.policies.0.iter().filter(|(_, policy)| policy.may_restrict_snapshots(bucket, is_accepted))
+    {
         sources.push(format!("policy {name}"));
         commands.push(commands::ozone("s3 policy show", &[name]));
     }
@@ -156,5 +166,19 @@ pub(super) fn snapshots(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Find
         commands.truncate(found.limit);
         let detail = format!("readers of its snapshots depend on {}", found.list(sources));
         found.add(Change::SnapshotPolicies, bucket, detail, commands);
+    }
+}
+
+/// Reports a bucket that has snapshots or can have a trash, if anonymous requests may reach it.
+pub(super) fn public_past(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) {
+    if bucket.row.last_snapshot == 0 && bucket.row.layout() != Layout::FileSystemOptimized {
+        return;
+    }
+    if bucket.policy.as_ref().is_some_and(PolicyText::may_be_public) {
+        found.add(Change::PublicPast, bucket, "its policy names everyone", commands::show_bucket_policy(bucket));
+    } else if bucket.admits_public && bucket.has_s3_acls {
+        found.add(Change::PublicPast, bucket, "it admits public S3 ACLs", Vec::new());
+    } else if bucket.admits_public && cluster.settings.enforces_acls && bucket.row.acl.iter().any(AclRow::is_public) {
+        found.add(Change::PublicPast, bucket, "its ACL has an entry for `world` or `anonymous`", Vec::new());
     }
 }

@@ -310,7 +310,7 @@ const CASES: &[Case] = &[
     (|f| f.policy(statement("Allow", "s3:*", "")).without_acls(), "", ""),
     (|f| f.snapshot().acl("user:bob:r"), "", "SNAPSHOT_DIFFS"),
     (|f| f.snapshot().acl("user:bob:rl"), "", ""),
-    (|f| f.snapshot().acl("user:bob:r,world::l"), "", ""),
+    (|f| f.snapshot().acl("user:bob:r,world::l"), "", "PUBLIC_PAST"),
     (|f| f.acl("user:bob:r"), "", ""),
     (|f| f.snapshot().versions().policy(statement("Allow", "s3:GetObject", "")), "", "SNAPSHOT_POLICIES"),
     (|f| f.snapshot().versions().policy(statement("Deny", "s3:GetObjectVersion", "")), "", "SNAPSHOT_POLICIES"),
@@ -327,18 +327,49 @@ fn each_change_is_reported_exactly_if_its_condition_holds() {
     let mut covered = BTreeSet::new();
     let mut wrong = Vec::new();
     for (index, (change, first, both)) in CASES.iter().enumerate() {
-        for (level, expected) in [(0, format!("{first} {both}")), (1, (*both).to_owned()), (2, String::new())] {
+        for (level, expected) in [(0, format!("{first} {both}")), (1, (*both).to_owned())] {
             let report = change(&mut Fixture::new()).report(level, 10);
-            assert_eq!(report.is_accepted, level == 2);
+            assert!(!report.is_accepted);
             let codes = BTreeSet::from_iter(report.changes.iter().map(|section| section.code));
             if codes != expected.split_whitespace().collect::<BTreeSet<_>>() {
                 wrong.push(format!("case {index} at level {level}: {codes:?} instead of `{expected}`"));
             }
             covered.extend(codes);
         }
+        let accepted = change(&mut Fixture::new()).report(2, 10);
+        assert!(accepted.is_accepted && accepted.pairs.is_empty() && accepted.open_buckets.is_empty());
+        let is_leak = |code| ["SNAPSHOT_POLICIES", "PUBLIC_PAST"].contains(&code) && both.contains(code);
+        assert!(accepted.changes.iter().all(|section| is_leak(section.code)), "case {index}: {accepted:?}");
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     assert_eq!(covered, BTreeSet::from_iter(Change::ALL.iter().map(|change| change.section().code)));
+}
+
+#[test]
+fn a_cluster_of_the_last_level_learns_who_loses_snapshots_and_the_trash() {
+    const EVERYONE: &str = r#", "Principal": {"AWS": ["*"]}"#;
+    let cases: [(fn(&mut Fixture) -> &mut Fixture, &str); 10] = [
+        (|f| f.snapshot().policy(statement("Allow", "s3:GetObject", "")), "SNAPSHOT_POLICIES"),
+        (|f| f.snapshot().user("bob", read_policy()), "SNAPSHOT_POLICIES"),
+        (|f| f.snapshot().versions().user("bob", read_policy()), ""),
+        (|f| f.snapshot().policy(statement("Allow", "s3:Get*", TAG)), ""),
+        (|f| f.snapshot().policy(statement("Allow", "s3:Get*", EVERYONE)), "PUBLIC_PAST"),
+        (|f| f.with(|b| b.layout = 1).policy(statement("Allow", "s3:GetObject", EVERYONE)), "PUBLIC_PAST"),
+        (|f| f.policy(statement("Allow", "s3:GetObject", EVERYONE)), ""),
+        (|f| f.snapshot().acl("anonymous::r"), "PUBLIC_PAST"),
+        (|f| f.snapshot().within("s3v").acl("anonymous::r").ownership(om::ObjectOwnership::ObjectWriter), ""),
+        (
+            |f| {
+                f.setting(SettingKind::PublicAccessBlock, &om::PublicAccessBlock::default());
+                f.snapshot().within("s3v").ownership(om::ObjectOwnership::ObjectWriter)
+            },
+            "PUBLIC_PAST",
+        ),
+    ];
+    for (index, (change, expected)) in cases.into_iter().enumerate() {
+        let report = change(&mut Fixture::new()).report(2, 10);
+        assert_eq!(String::from_iter(report.changes.iter().map(|section| section.code)), expected, "case {index}");
+    }
 }
 
 #[test]
@@ -411,6 +442,11 @@ fn the_commands_for_writers_keep_a_bucket_public() {
     let writers = report.changes.iter().find(|change| change.code == "WRITERS").unwrap();
     let [block, ownership] = &writers.findings[0].commands[..] else { panic!("{writers:?}") };
     assert!(block.contains("block_public_access") && ownership.contains("ObjectWriter"), "{writers:?}");
+
+    let mut fixture = Fixture::new();
+    let report = fixture.within("s3v").key("wes", "").policy(statement("Allow", "s3:GetObject", "")).report(0, 10);
+    let writers = report.changes.iter().find(|change| change.code == "WRITERS").unwrap();
+    assert!(writers.findings[0].commands.is_empty(), "{writers:?}");
 }
 
 #[test]

@@ -10,12 +10,12 @@ use super::policies::PolicyText;
 use super::{Cluster, Findings, commands};
 use crate::core::CoreError;
 use crate::core::buckets::job::{self, Job, Rules};
-use crate::tables::{self, bucket, setting, work};
+use crate::tables::{bucket, setting, work};
 
 pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) -> Result<(), CoreError> {
     let owner = &bucket.row.owner;
     for kind in job::KINDS {
-        let Some((rules, author)) = read(cluster, bucket, kind)? else { continue };
+        let Some(Job { rules, author, .. }) = Job::get(&cluster.view, bucket.id(), kind)? else { continue };
         let subject = format!("{} of {}", rules.name(), bucket.path());
         let set_again = || commands::set_again(bucket, kind);
         let target = match &rules {
@@ -54,18 +54,6 @@ pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findin
     Ok(())
 }
 
-/// Returns the rules in a bucket's setting, with their recorded or presumed author.
-fn read(cluster: &Cluster<'_>, bucket: &Bucket, kind: SettingKind) -> Result<Option<(Rules, Author)>, CoreError> {
-    if kind == SettingKind::SiteRules {
-        return Ok(Job::get(&cluster.view, bucket.id(), kind)?.map(|job| (job.rules, job.author)));
-    }
-    let document = setting::get(&cluster.view, bucket.id(), kind)?;
-    let Some(rules) = document.and_then(|document| Rules::parse(kind, &document)) else { return Ok(None) };
-    let recorded = tables::get(&cluster.view, setting::AUTHORS, &setting::key(bucket.id(), kind))?;
-    let presumed = || Author { user: bucket.row.owner.clone(), is_presumed: true, ..Author::default() };
-    Ok(Some((rules, recorded.unwrap_or_else(presumed))))
-}
-
 fn log_target(cluster: &Cluster<'_>, source: &Bucket, logging: &Logging) -> Result<Option<Bucket>, CoreError> {
     let row = bucket::get(&cluster.view, &source.volume, &logging.bucket)?;
     row.map(|row| Bucket::read(cluster, &bucket::key(&source.volume, &logging.bucket), row)).transpose()
@@ -80,9 +68,10 @@ fn uses_kms(cluster: &Cluster<'_>, bucket: &Bucket) -> Result<bool, CoreError> {
 /// owner whom nothing can restrict is certain to have them.
 fn obstacle(cluster: &Cluster<'_>, bucket: &Bucket, author: &Author) -> Option<String> {
     let (user, path) = (author.user.as_str(), bucket.path());
-    let is_owner = user == bucket.row.owner || ozone_iam::plain_name(user, &bucket.volume) == Some(&bucket.row.owner);
-    let qualified = format!("{}${user}", bucket.volume);
-    let names = if cluster.users.role(user, &bucket.volume) != 0 { vec![user, &qualified] } else { vec![user] };
+    let plain = ozone_iam::plain_name(user, &bucket.volume).unwrap_or(user);
+    let is_owner = user == bucket.row.owner || plain == bucket.row.owner;
+    let qualified = format!("{}${plain}", bucket.volume);
+    let names = if cluster.users.role(user, &bucket.volume) != 0 { vec![plain, &qualified] } else { vec![user] };
     let reaches_volume = cluster.volumes.get(&bucket.volume).is_none_or(|volume| {
         let groups = cluster.users.groups_of(user);
         volume.owner == user
