@@ -78,9 +78,13 @@ def attempt(
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command, whose environment is `base` and `variables`."""
     environment = {**base, **(variables or {})}
-    return subprocess.run(
-        command, env=environment, input=stdin, cwd=cwd, capture_output=True, text=True, timeout=timeout, check=False
-    )
+    try:
+        return subprocess.run(
+            command, env=environment, input=stdin, cwd=cwd, capture_output=True, text=True, timeout=timeout, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        error.add_note(b"".join([error.stdout or b"", error.stderr or b""]).decode(errors="replace"))
+        raise
 
 
 def output(result: subprocess.CompletedProcess[str]) -> str:

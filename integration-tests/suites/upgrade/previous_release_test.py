@@ -1,5 +1,6 @@
 """Upgrades the package of the latest release as the manual says, under a checked load."""
 
+import json
 import shutil
 
 import pytest
@@ -38,6 +39,16 @@ def hand_over(cluster: Cluster, host: PackagedHost) -> None:
             cluster.run(f"admin {role} transfer -n {host.name}:{port}")
 
 
+def close_empty_obstacles(cluster: Cluster, host: PackagedHost) -> None:
+    """Takes the manual's step for an SCM of the previous release. The current one waits for no open container."""
+    verdict = json.loads(cluster.hosts[0].attempt(f"admin datanode ok-to-stop {host.name} --json").stdout)
+    for reason in (it for it in verdict["reasons"] if it["reason"] == "CATCHING_UP"):
+        for container in reason["containers"]["containerIDs"]:
+            if cluster.admin(f"container info {container}")["state"] == "OPEN":
+                print(f"closing container {container} before {host.name} stops", flush=True)
+                cluster.run(f"admin container close {container}")
+
+
 @pytest.mark.soak
 def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package, site: Site, cleanup):
     shutil.copy(previous_package, site.packages / "previous.deb")
@@ -54,6 +65,7 @@ def test_cluster_is_upgraded_downgraded_finalized_and_restored(previous_package,
 
     def install(package: str, *hosts: PackagedHost) -> None:
         for host in hosts:
+            close_empty_obstacles(cluster, host)
             site.follow("upgrading.md#Upgrade one host", {"h2": host.name, "ozone_NEW.deb": f"/packages/{package}"})
             cluster.wait_until_healthy()
             data.write_and_check()

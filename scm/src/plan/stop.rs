@@ -106,7 +106,8 @@ fn reliability(comparison: Comparison<'_>, member: DatanodeId, status: NodeStatu
         // The container has a mark once all members have reported a block.
         None if container.state == ContainerState::Open && container.mark.is_none() => return Reliability::Complete,
         _ if is_closed || was_written => return Reliability::Unusable,
-        _ => return verified_if(status == NodeStatus::Steady),
+        // A delete of unused IDs leaves placeholders in an open container, and no report ever replaces them.
+        _ => return verified_if(container.state == ContainerState::Open || status == NodeStatus::Steady),
     };
     if !is_closed {
         // Each member of an unclosed container has every committed block.
@@ -222,6 +223,7 @@ mod tests {
     /// | `c`, `o` | has a closed or an open replica with 10 blocks |
     /// | `d`, `l`, `x` | has applied one more delete; lacks a block; has another block in place of one |
     /// | `u`, `p`, `-` | has a corrupt replica; a placeholder; no replica |
+    /// | `e` | has restarted and has an open placeholder |
     /// | `s`, `r` | is silent; has restarted and has an open replica |
     fn with_container<T>(
         (replication, state, letters): (&str, ContainerState, &str),
@@ -249,6 +251,7 @@ mod tests {
                 'l' => (ReplicaState::Closed, 9, 0, 3),
                 'x' => (ReplicaState::Closed, 10, 0, 4),
                 'u' => (ReplicaState::Unhealthy, 10, 0, 1),
+                'e' => (ReplicaState::Open, 0, 5, 0),
                 'p' => (ReplicaState::Closed, 0, 0, 0),
                 _ => (ReplicaState::Closed, 10, 0, 1),
             };
@@ -258,7 +261,7 @@ mod tests {
                 is_current: letter != 's',
                 state,
                 digest: (state != ReplicaState::Open).then_some([contents; 32]),
-                position: if letter == 'p' { 0 } else { index as u32 + 1 },
+                position: if matches!(letter, 'p' | 'e') { 0 } else { index as u32 + 1 },
                 blocks,
                 deleted: Some(deleted),
                 block_ids: contents.into(),
@@ -269,7 +272,7 @@ mod tests {
         let replicas: Vec<_> = letters.chars().enumerate().filter_map(replica).collect();
         let status = |id: DatanodeId| match letters.chars().nth(id.as_bytes()[0].into()) {
             Some('s') => NodeStatus::Silent,
-            Some('r') => NodeStatus::Restarted,
+            Some('r' | 'e') => NodeStatus::Restarted,
             _ => NodeStatus::Steady,
         };
         decide(Comparison { container: &container, replicas: &replicas }, &status)
@@ -298,6 +301,9 @@ mod tests {
             ((THREE, Closed, "dcc"), 1, None),
             ((THREE, Open, "oo-"), 1, None),
             ((THREE, Open, "oo"), 1, Some(NoRedundancy)),
+            ((THREE, Open, "eee"), 1, None),
+            ((THREE, Open, "ooe"), 1, Some(NoRedundancy)),
+            ((THREE, Closing, "eee"), 1, Some(CatchingUp)),
             ((THREE, Closing, "ooo"), 1, None),
             ((THREE, Closing, "oor"), 1, Some(CatchingUp)),
             ((THREE, Closing, "oo-"), 1, Some(NoRedundancy)),
