@@ -54,18 +54,18 @@ impl RoleHealth {
 impl HealthArgs {
     /// Prints the health of each role, and fails unless all are ready. A failed disk of `cluster.disks` is a warning.
     pub fn run(&self) -> Result<ExitCode> {
-        let settings = self.settings.load()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let roles = runtime.block_on(async {
             let deadline = connect::deadline(self.wait);
             loop {
-                let roles = check(&settings).await;
+                // The host may gain or retire a pair of managers during the wait.
+                let roles = check(&self.settings.load()?).await;
                 if roles.iter().all(RoleHealth::is_acceptable) || Instant::now() >= deadline {
-                    return roles;
+                    return anyhow::Ok(roles);
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-        });
+        })?;
         let text = || {
             let mut text = render::pairs(roles.iter().map(|role| (role.role.as_str(), role.health.clone())));
             for RoleHealth { role, warnings, .. } in &roles {
