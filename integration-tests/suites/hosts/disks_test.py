@@ -61,6 +61,10 @@ def write(objects):
     objects.check()
 
 
+def capacity(host):
+    return json.loads(host.attempt("admin status --json").stdout)["capacity"]
+
+
 def list_disks(host, listed):
     host.config.write_text(re.sub(r"(?m)^disks = .*$", f"disks = {json.dumps(listed)}", host.config.read_text()))
 
@@ -179,6 +183,8 @@ def test_a_mistake_in_the_list_changes_nothing(site):
 def test_a_conversion_that_cannot_fit_asks_first_and_leaves_space_for_clients(site):
     host, _ = create(site, 3)
     host.shell("for number in 1 2 3; do mount -o remount,size=1G /data$number; done")
+    # A disk that still looks large would get all containers.
+    wait_for("the SCM knows the disks' sizes", lambda: capacity(host)["total"] <= 3 << 30, TIMEOUT)
     host.run("sh bucket create /s3v/kept -r ONE -u alice")
     objects = Objects(host.s3(), "kept")
     for _ in range(66):
@@ -198,11 +204,7 @@ def test_a_conversion_asks_first_if_one_small_disk_limits_it(site):
         objects.put(size=16 << 20)
     used = int(host.shell("df --output=used -BM /data3 | tr -dc 0-9"))
     host.shell(f"mount -o remount,size={used + 900}M /data3")
-
-    def usable():
-        return json.loads(host.attempt("admin status --json").stdout)["capacity"]["usable"]["available"]
-
-    wait_for("the SCM knows the disk's size", lambda: usable() < 1 << 30, TIMEOUT)
+    wait_for("the SCM knows the disk's size", lambda: capacity(host)["usable"]["available"] < 1 << 30, TIMEOUT)
     host.fails("sh bucket convert /s3v/kept -r THREE", "free for RATIS/THREE")
 
 
