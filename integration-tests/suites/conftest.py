@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from harness import logs
+from harness import IS_LONG, logs
 
 SOAK_TIMEOUT = 40 * 60
 
@@ -14,7 +14,7 @@ os.umask(0o022)
 
 def pytest_collection_modifyitems(items):
     for item in items:
-        if item.get_closest_marker("soak") and not item.get_closest_marker("timeout"):
+        if (IS_LONG or item.get_closest_marker("soak")) and not item.get_closest_marker("timeout"):
             builds_a_release = "previous_package" in item.fixturenames
             item.add_marker(pytest.mark.timeout(SOAK_TIMEOUT, func_only=builds_a_release))
 

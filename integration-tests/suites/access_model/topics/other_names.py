@@ -44,7 +44,8 @@ class OtherNames(Topic):
             protocol = self.random.choice(["hdfs", "webhdfs"] if path.startswith("/") else list(PROTOCOLS))
             expected = all(self.may(user, "GetObject", key) for key in keys[1:]) and self.may_original(user, *keys[:2])
             if ".snapshot/" in path and user is not self.owner:
-                expected = expected and self.may(user, "GetObjectVersion", keys[1])
+                # Versions have the key that the file had when the snapshot was taken.
+                expected = expected and self.may(user, "GetObjectVersion", keys[-2])
             self.decide(f"a read over {protocol}", expected, self.read, user, protocol, path, keys)
         for user in self.users:
             expected = user is self.owner and self.may(user, "PutBucketVersioning")
