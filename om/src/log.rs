@@ -63,7 +63,7 @@ impl Log for Group<Core> {
         Group::propose(self, Some(call), change).await
     }
     async fn propose_internal(&self, command: Command) -> Result<Bytes, Error> {
-        Group::propose_internal(self, command.into()).await
+        Group::propose_internal(self, CommandRequest::of_cluster(command)).await
     }
     async fn read_barrier(&self) -> Result<(), Error> {
         Group::read_barrier(self).await

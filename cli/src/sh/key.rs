@@ -306,6 +306,9 @@ fn cp(
     let om = if from.om.is_some() { &from } else { &to };
     with_om(cluster, om, async |connection| {
         let download = KeyDownload::new(&connection, &from_bucket, from_key).await?;
+        let name = render::name(&download.info.key);
+        let has_tags = !download.info.withheld.iter().any(|part| part == "tags");
+        anyhow::ensure!(has_tags, "cannot copy `{name}` with its tags: policies do not allow s3:GetObjectTagging");
         let meta = copied_meta(download.info.meta.clone().unwrap_or_default());
         let conditions = preconditions.conditions();
         let to = Destination { bucket, key: key.clone(), meta, conditions, replication };
@@ -372,6 +375,7 @@ fn describe(bucket: &BucketAddress, info: &om::KeyInfo, found: &om::KeyFound) ->
     let format_pair = |(name, value): (String, String)| format!("{name}={}", render::name(value.as_bytes()));
     pairs.extend(sorted(meta.headers).into_iter().map(|header| ("Header", format_pair(header))));
     pairs.extend(sorted(meta.user).into_iter().map(|user| ("Metadata", format_pair(user))));
+    pairs.extend((!info.withheld.is_empty()).then(|| ("Withheld by policies", info.withheld.join(", "))));
     let mut text = render::pairs(pairs);
     if found.is_inline {
         text.push_str("\nThe data is stored inline in the OM.\n");
@@ -454,6 +458,9 @@ struct KeyDetailsJson<'a> {
     metadata: std::collections::BTreeMap<String, String>,
     tags: std::collections::BTreeMap<String, String>,
     headers: std::collections::BTreeMap<String, String>,
+    /// The parts of the metadata that policies do not let the user read.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    withheld: &'a [String],
     #[serde(skip_serializing_if = "is_zero")]
     parts: usize,
     inline: bool,
@@ -472,6 +479,7 @@ impl<'a> KeyDetailsJson<'a> {
             metadata: sorted(meta.user),
             tags: sorted(meta.tags),
             headers: sorted(meta.headers),
+            withheld: &info.withheld,
             parts: info.parts.len(),
             inline: found.is_inline,
             ozone_key_locations: found.blocks.iter().map(BlockJson::from).collect(),

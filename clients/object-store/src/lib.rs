@@ -199,7 +199,12 @@ impl Bucket {
 
     /// Copies a key and returns the generation of the source that was copied.
     async fn copy_key(&self, from: &Path, to: &Path, mode: CopyMode) -> Result<u64> {
-        let OpenedObject { meta, om_meta, bytes, generation, .. } = self.open(from, &GetOptions::default()).await?;
+        let OpenedObject { meta, om_meta, bytes, generation, lacks_tags, .. } =
+            self.open(from, &GetOptions::default()).await?;
+        if lacks_tags {
+            let text = "cannot copy the key with its tags: policies do not allow s3:GetObjectTagging";
+            return Err(key_error(ozone_common::Error::new(ErrorCode::PermissionDenied, text), from));
+        }
         let conditions = match mode {
             CopyMode::Overwrite => om::Conditions::default(),
             CopyMode::Create => om::Conditions { if_absent: true, ..Default::default() },
@@ -302,6 +307,7 @@ impl Bucket {
             return Ok(OpenedObject {
                 meta,
                 generation: info.generation,
+                lacks_tags: info.withheld.iter().any(|part| part == "tags"),
                 om_meta: info.meta.unwrap_or_default(),
                 range,
                 bytes,
@@ -317,6 +323,8 @@ struct OpenedObject {
     generation: u64,
     /// The key's HTTP headers, user metadata and tags.
     om_meta: om::ObjectMeta,
+    /// Whether the key has tags that the user may not read.
+    lacks_tags: bool,
     range: Range<u64>,
     bytes: BoxStream<'static, Result<Bytes>>,
 }

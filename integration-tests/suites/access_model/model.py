@@ -1,4 +1,4 @@
-"""The rules of docs/guides/access-control.md and the pages that it links, at level 2 of the strict access rules.
+"""The rules of docs/guides/access-control.md and the pages that it links.
 
 The model follows the manual and shares nothing with the product. If they disagree, correct the product or the manual
 first.
@@ -226,9 +226,9 @@ class Request:
         if self.protocol != "s3" or self.operation not in ("append", "tag", "set_s3_acl"):
             return [self]
         if user.name != self.user.name:
-            # The OM checks the gateway's own lookups too. Only the gateway knows the session policy.
+            # The OM checks the gateway's own lookups too.
             looks_up = self.operation == "append" or bucket.has_s3_acls
-            return [replace(self, operation="read", in_session=False)] * looks_up + self.steps(self.user)
+            return [replace(self, operation="read")] * looks_up + self.steps(self.user)
         rewrites = self.operation == "append" and stored.is_inline
         needs_read = rewrites and bucket.has_s3_acls and stored.owner not in user.names
         return [replace(self, operation="read"), self] if needs_read else [self]

@@ -24,6 +24,7 @@ from suites.access_model.testbed import Testbed
 from suites.access_model.topics.accounts import Accounts
 from suites.access_model.topics.commits import Commits
 from suites.access_model.topics.jobs import WEBHOOK, Jobs
+from suites.access_model.topics.listings import Listings
 from suites.access_model.topics.other_names import OtherNames
 from suites.access_model.topics.replication import Replication
 from suites.access_model.topics.tmp import Tmp
@@ -35,7 +36,7 @@ SEED = os.environ.get("OZONE_TEST_SEED", "1")
 # The scenarios of a batch share each wait for a change to take effect.
 BATCH = 5
 # The number of each topic's scenarios in a batch.
-TOPICS = {Replication: 3, Accounts: 2, Commits: 2, Jobs: 3, OtherNames: 3, Tmp: 1, Versions: 4}
+TOPICS = {Replication: 3, Accounts: 2, Commits: 2, Jobs: 3, Listings: 2, OtherNames: 3, Tmp: 1, Versions: 4}
 # Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
 REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
 ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete", "suspend in tenant"]
@@ -76,6 +77,7 @@ class Comparison:
 
     def decide(self, request):
         """Sends a request and compares the result with the model. Returns the data that it read, or None if refused."""
+        verdict = self.testbed.ask_tester(request)
         try:
             data, refusal = self.testbed.send(request), None
         except Refused as error:
@@ -87,6 +89,8 @@ class Comparison:
         is_allowed = refusal is None
         if Rules().allows(request) != is_allowed:
             self.note(request, f"is {'allowed' if is_allowed else 'refused'}, unlike in the model", refusal or "")
+        if verdict is not None and verdict.allowed != is_allowed:
+            self.note(request, f"is {'allowed' if is_allowed else 'refused'}, unlike in the tester", (refusal, verdict))
         self.decisions[request.protocol, is_allowed] += 1
         self.unnoticed = {name: wrong for name, wrong in self.unnoticed.items() if wrong.allows(request) == is_allowed}
         if not is_allowed:

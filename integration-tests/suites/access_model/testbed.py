@@ -17,6 +17,13 @@ from suites.access_model.ranger_services import root_of
 
 # The manual's limit on the time until a change takes effect, in seconds.
 PROPAGATION = 1.0
+TESTED_ACTIONS = {
+    "read": "GetObject",
+    "list": "ListBucket",
+    "write": "PutObject",
+    "delete": "DeleteObject",
+    "tag": "PutObjectTagging",
+}
 
 
 def document(statements):
@@ -72,6 +79,14 @@ class Testbed:
 
     def send(self, request):
         return getattr(self.clients[request.protocol], request.operation)(request, self.logins[request.user.name])
+
+    def ask_tester(self, request: Request) -> Any:
+        """Returns the policy tester's verdict, or None for a request that it cannot express. It knows no credentials."""
+        action, user = TESTED_ACTIONS.get(request.operation), request.user
+        if request.protocol != "s3" or not action or request.in_session or (user.name and not user.has_key):
+            return None
+        target = {"bucket": request.address.name, "key": request.key.encode()}
+        return self.om.call("ExplainAccess", user=user.name, action=action, **target)
 
     def call_as(self, user: User, method: str, /, **fields: Any) -> Any:
         return self.users_om.call(method, [("authorization", basic(self.logins[user.name].key))], **fields)

@@ -60,8 +60,8 @@ def test_ended_account_loses_every_credential(testbed, ldap, user, state):
     admin = Console(
         testbed.cluster, "/session", accessKey=keys["AWS_ACCESS_KEY_ID"], secretKey=keys["AWS_SECRET_ACCESS_KEY"]
     )
-    with pytest.raises(AssertionError, match="so every request is refused"):
-        admin.call("POST", "/access-tests", user=user, action="GetObject", bucket="lake", key="open/a")
+    verdict = admin.call("POST", "/access-tests", user=user, action="GetObject", bucket="lake", key="open/a")
+    assert (verdict["allowed"], verdict["rule"]) == (False, "USER_REFUSED")
 
 
 def test_unreachable_directory_admits_only_local_users(testbed, ldap, user):

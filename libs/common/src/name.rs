@@ -145,22 +145,6 @@ impl fmt::Debug for KeyName {
     }
 }
 
-/// Splits a trash path into `USER` and the original `PATH`, which may be empty.
-///
-/// Accepts `.Trash/USER/CHECKPOINT/PATH`, and `user/USER/.Trash/CHECKPOINT/PATH`, which `hdfs://` clients use.
-pub fn split_trash(path: &[u8]) -> Option<(&[u8], &[u8])> {
-    let is_slash = |byte: &u8| *byte == b'/';
-    if let Some(rest) = path.strip_prefix(b"user/") {
-        let mut parts = rest.splitn(4, is_slash);
-        let home = parts.next()?;
-        let trash = parts.next()?;
-        let original = parts.nth(1)?;
-        return (trash == b".Trash").then_some((home, original));
-    }
-    let mut parts = path.strip_prefix(b".Trash/")?.splitn(3, is_slash);
-    Some((parts.next()?, parts.nth(1)?))
-}
-
 /// The directory in the trash for purged Iceberg tables, which is no user's.
 pub const PURGED_HOME: &str = ".purged";
 

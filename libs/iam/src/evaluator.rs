@@ -3,14 +3,13 @@
 
 use std::borrow::Cow;
 
-use ozone_common::limits::KEY_LENGTH_MAX;
-use ozone_common::name::{S3_VOLUME, split_snapshot, trash_home};
+use ozone_common::name::{S3_VOLUME, trash_home};
 use ozone_proto::om::v1 as om;
 
-use crate::alias::{Aliases, BucketNames, deleter_of, is_in_trash, may_contain_trash, plain_original};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
+use crate::place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 use crate::principal::{arn_of, plain_name, short_name};
-use crate::{Action, Assumption, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
+use crate::{Acl, Action, Assumption, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
 const EXAMPLES_MAX: usize = 64;
@@ -18,8 +17,6 @@ const EXAMPLES_MAX: usize = 64;
 /// The actions with which a user reads an object, or can give herself the permission to.
 const REVEALING: [Action; 4] =
     [Action::GetObject, Action::GetObjectVersion, Action::PutObjectAcl, Action::PutObjectVersionAcl];
-/// The end of a key that only `*` matches: policies are UTF-8, and no key that a row of `?` describes is this long.
-pub const UNNAMED: &[u8] = &[0xff; KEY_LENGTH_MAX + 1];
 
 /// The result of evaluating an action, from the most to the least restrictive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -95,8 +92,6 @@ pub struct Scope<'a> {
     pub joins_names: bool,
     /// Whether the bucket has or had versioning, so that its snapshots can show noncurrent versions.
     pub has_versions: bool,
-    /// See [`BucketNames::links`].
-    pub trash_links: &'a [String],
 }
 
 impl<'a> Scope<'a> {
@@ -110,23 +105,7 @@ impl<'a> Scope<'a> {
             has_directories: false,
             joins_names,
             has_versions: false,
-            trash_links: &[],
         }
-    }
-
-    /// Returns the aliases of `path` that matter for `action`.
-    pub fn aliases(&self, path: &[u8], action: Action) -> Aliases {
-        Aliases::of(path, action, self.has_directories.then(|| self.names()))
-    }
-
-    /// Returns whether `path` is in a snapshot or in the trash, which hold deleted data.
-    fn holds_deleted_data(&self, path: &[u8]) -> bool {
-        split_snapshot(path).is_some_and(|(directory, ..)| self.has_directories || directory.is_empty())
-            || self.has_directories && is_in_trash(path)
-    }
-
-    const fn names(&self) -> BucketNames<'a> {
-        BucketNames { volume: self.volume, bucket: self.name, links: self.trash_links }
     }
 }
 
@@ -164,84 +143,69 @@ pub struct Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    /// Decides `action` under the query's own path, and under its other paths if it is in a snapshot or in the trash.
+    /// Decides `action` under the query's path and, in a snapshot, also under the path outside of it. An entry in a trash
+    /// must also pass [`Self::decide_original`].
     pub fn decide(&self, action: Action, query: Query<'_>, context: &dyn RequestContext) -> Verdict {
-        let path = query.key.or(query.prefix);
-        let aliases = path.map(|path| self.scope.aliases(path, action)).unwrap_or_default();
-        let Aliases { live, originals, unmounted } = &aliases;
-        // An ACL that is stored in a snapshot may have been revoked since.
-        let acl = query.acl.filter(|_| live.is_none()).map(acl_from_om);
-        let rules = Rules {
-            bucket: self.scope.bucket.map(|bucket| Bucket { is_cross_account: self.is_cross_account(), ..bucket }),
-            object: query.owner.map(|owner| Object { owner, acl: acl.as_ref() }),
-            identity: self.caller.policies,
-            session: self.caller.session,
+        let Some(path) = query.key.or(query.prefix) else {
+            return self.step(query, false, context).decide(action, None, false);
         };
-        let is_anonymous = self.caller.user.is_empty() && !self.caller.is_admin;
-        let is_hidden = is_anonymous && path.is_some_and(|path| self.scope.holds_deleted_data(path));
-        let shows_versions = live.is_some() && self.scope.has_versions;
-        // Otherwise a delete would undo a later change of the tags. Those who control the bucket can still restore it.
-        let has_unknown_tags = live.is_some() && query.owner.is_some() && !query.is_present && !self.owns_bucket();
-        let decide_as = |action, path: Option<&[u8]>, only_deny: bool, observer: Option<Observer<'_>>| {
-            let resource = self.resource(query.key.and(path));
-            let context = Context {
-                prefix: path.filter(|_| query.key.is_none()),
-                has_unknown_tags,
-                has_unknown_version: shows_versions && query.key.is_some() && !self.owns_bucket(),
-                ..Context::new(self, context)
-            };
-            let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
-            let restrictions = Rules { identity: Some(self.caller.restrictions), ..Rules::default() };
-            let verdict = match only_deny {
-                _ if is_hidden => Verdict::NotPublic,
-                _ if explicit_deny(&request, &restrictions).is_some() => Verdict::Denied(Reason::IdentityPolicy),
-                true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
-                false => self.verdict(&request, &rules),
-            };
-            if let Some(observe) = observer {
-                observe(&request, &rules, verdict);
-            }
-            verdict
-        };
-        let decide_at = |path: Option<&[u8]>, only_deny, observer| decide_as(action, path, only_deny, observer);
-        let mut verdict = decide_at(path, false, self.observer);
-        if let Some(live) = live {
-            verdict = verdict.min(decide_at(Some(live), false, self.observer));
-            if let Some(action) = action.on_versions().filter(|_| self.snapshots_need_version_actions()) {
-                verdict = verdict.min(decide_as(action, Some(live), false, self.observer));
-            }
+        let place = Place::parse(path, self.scope.has_directories);
+        let step = self.step(query, place.is_in_snapshot, context);
+        if place.is_past() && self.caller.user.is_empty() && !self.caller.is_admin {
+            return Verdict::NotPublic;
         }
-        if originals.is_empty() {
-            return verdict;
+        let mut verdict = step.decide(action, Some(path), false);
+        if place.is_in_snapshot {
+            verdict = verdict.min(step.decide(action, Some(&place.path), false));
         }
-        for original in originals {
-            verdict = verdict.min(decide_at(Some(original), true, self.observer));
+        if place.is_in_snapshot || place.trash().is_some_and(|trash| self.is_others(&trash)) {
+            verdict = verdict.min(step.decide_on_versions(action, &place.path));
         }
-        // The move to the trash has checked that it shows its user nothing new.
-        let trashed = live.as_deref().or(path).unwrap_or_default();
-        let Requester { user, other_name, .. } = self.requester();
-        let mut names = [user].into_iter().chain(other_name).filter(|name| !name.is_empty());
-        if names.any(|name| deleter_of(trashed) == Some(trash_home(name).as_bytes())) {
-            return verdict;
-        }
-        let reads_file = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
-        if reads_file {
-            verdict = verdict.min(decide_at(Some(plain_original(trashed, self.scope.names())), false, self.observer));
-        }
-        let guesses = unmounted.iter().chain(originals.iter().filter(|_| reads_file));
-        // Most of these paths never existed. They grant nothing, and refuse only if a rule singles one of them out.
-        let unobserved = |path: &[u8]| decide_at(Some(path), !reads_file, None);
-        match guesses.map(|path| (unobserved(path), path)).min() {
-            Some((worst, path)) if worst < verdict && worst < unobserved(UNNAMED) => {
-                decide_at(Some(path), !reads_file, self.observer)
-            }
-            _ => verdict,
-        }
+        verdict
     }
 
-    /// Returns whether reading a snapshot also needs the actions on versions, such as `GetObjectVersion`. A permission
-    /// on a bucket's objects does not cover its past, except for the owner of a bucket without versions.
-    pub fn snapshots_need_version_actions(&self) -> bool {
+    /// Decides `action` for an entry in a trash, under the path that it had before. A `Deny` follows the entry there. To
+    /// read it, users other than its deleter need an `Allow` too: the move has checked that it shows her nothing new.
+    pub fn decide_original(
+        &self,
+        action: Action,
+        query: Query<'_>,
+        original: &Original,
+        context: &dyn RequestContext,
+    ) -> Verdict {
+        let place = Place::parse(query.key.or(query.prefix).unwrap_or_default(), true);
+        let step = self.step(query, place.is_in_snapshot, context);
+        let reads_file = query.key.is_some_and(|key| !key.ends_with(b"/")) && REVEALING.contains(&action);
+        let needs_allow = reads_file && !place.trash().is_some_and(|trash| self.is_deleter(&trash));
+        let decide = |path: &[u8]| match needs_allow {
+            true => step.decide(action, Some(path), false).min(step.decide_on_versions(action, path)),
+            false => step.decide(action, Some(path), true),
+        };
+        original.decide(decide, |verdict| *verdict)
+    }
+
+    fn step<'s>(&'s self, query: Query<'s>, is_in_snapshot: bool, context: &'s dyn RequestContext) -> Step<'s> {
+        // An ACL that is stored in a snapshot may have been revoked since.
+        let acl = query.acl.filter(|_| !is_in_snapshot).map(acl_from_om);
+        Step { evaluator: self, query, acl, is_in_snapshot, context }
+    }
+
+    /// Returns whether the caller has deleted the entry at `trash` herself.
+    pub fn is_deleter(&self, trash: &TrashPath<'_>) -> bool {
+        let Requester { user, other_name, .. } = self.requester();
+        let mut names = [user].into_iter().chain(other_name).filter(|name| !name.is_empty());
+        names.any(|name| trash.deleter() == Some(trash_home(name).as_bytes()))
+    }
+
+    /// Returns whether `trash` leads to entries that another user has deleted.
+    pub fn is_others(&self, trash: &TrashPath<'_>) -> bool {
+        trash.user.is_some() && !self.is_deleter(trash)
+    }
+
+    /// Returns whether reading a snapshot or another user's trash also needs the actions on versions, such as
+    /// `GetObjectVersion`. A permission on a bucket's objects does not cover its past, except for the owner of a bucket
+    /// without versions.
+    pub fn past_needs_version_actions(&self) -> bool {
         self.scope.has_versions || self.caller.session.is_some() || !self.owns_bucket()
     }
 
@@ -373,6 +337,56 @@ impl<'a> Evaluator<'a> {
     }
 }
 
+/// Decides one query under each of its paths.
+struct Step<'a> {
+    evaluator: &'a Evaluator<'a>,
+    query: Query<'a>,
+    acl: Option<Acl>,
+    is_in_snapshot: bool,
+    context: &'a dyn RequestContext,
+}
+
+impl Step<'_> {
+    /// Decides `action` under `path`. With `only_deny`, everything is allowed that no policy denies.
+    fn decide(&self, action: Action, path: Option<&[u8]>, only_deny: bool) -> Verdict {
+        let Self { evaluator, query, is_in_snapshot, .. } = *self;
+        let Evaluator { caller, scope, observer } = evaluator;
+        let rules = Rules {
+            bucket: scope.bucket.map(|bucket| Bucket { is_cross_account: evaluator.is_cross_account(), ..bucket }),
+            object: query.owner.map(|owner| Object { owner, acl: self.acl.as_ref() }),
+            identity: caller.policies,
+            session: caller.session,
+        };
+        // Otherwise a delete would undo a later change of the tags. Those who control the bucket can still restore it.
+        let is_unknown = is_in_snapshot && !evaluator.owns_bucket();
+        let context = Context {
+            prefix: path.filter(|_| query.key.is_none()),
+            has_unknown_tags: is_unknown && query.owner.is_some() && !query.is_present,
+            has_unknown_version: is_unknown && scope.has_versions && query.key.is_some(),
+            ..Context::new(evaluator, self.context)
+        };
+        let resource = evaluator.resource(query.key.and(path));
+        let request =
+            AccessRequest { requester: evaluator.requester(), action, resource: &resource, context: &context };
+        let restrictions = Rules { identity: Some(caller.restrictions), ..Rules::default() };
+        let verdict = match only_deny {
+            _ if explicit_deny(&request, &restrictions).is_some() => Verdict::Denied(Reason::IdentityPolicy),
+            true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
+            false => evaluator.verdict(&request, &rules),
+        };
+        if let Some(observe) = observer {
+            observe(&request, &rules, verdict);
+        }
+        verdict
+    }
+
+    /// Decides the form of `action` for versions, if the caller needs it for deleted data.
+    fn decide_on_versions(&self, action: Action, path: &[u8]) -> Verdict {
+        let action = action.on_versions().filter(|_| self.evaluator.past_needs_version_actions());
+        action.map_or(Verdict::Allowed, |action| self.decide(action, Some(path), false))
+    }
+}
+
 /// The values of all condition keys for one decision.
 struct Context<'a> {
     evaluator: &'a Evaluator<'a>,
@@ -480,6 +494,19 @@ mod tests {
             assert_eq!(may_see("bob", objects, has_directories, ".snapshot/s/a"), [false; 2]);
             assert_eq!(may_see("alice", objects, has_directories, ".snapshot/s/a"), [true; 2]);
             assert_eq!(may_see("bob", r#""s3:*""#, has_directories, ".snapshot/s/a"), [true; 2]);
+        }
+    }
+
+    #[test]
+    fn a_policy_on_objects_opens_only_the_users_own_trash() {
+        let objects = r#"["s3:GetObject", "s3:ListBucket"]"#;
+        for (own, others) in [(".Trash/bob/Current/a", ".Trash/al/Current/a"), ("user/bob/.Trash/", "user/al/.Trash/")]
+        {
+            assert_eq!(may_see("bob", objects, true, own), [true; 2]);
+            assert_eq!(may_see("bob", objects, true, others), [false; 2]);
+            assert_eq!(may_see("bob", objects, false, others), [true; 2]);
+            assert_eq!(may_see("alice", objects, true, others), [true; 2]);
+            assert_eq!(may_see("bob", r#""s3:*""#, true, others), [true; 2]);
         }
     }
 

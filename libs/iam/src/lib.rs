@@ -17,7 +17,6 @@
 
 mod acl;
 mod action;
-mod alias;
 mod authorize;
 mod built_in;
 mod condition;
@@ -30,6 +29,7 @@ mod form;
 mod glob;
 #[cfg(test)]
 mod matrix_test;
+mod place;
 mod policy;
 mod principal;
 #[cfg(test)]
@@ -39,10 +39,6 @@ mod stored;
 
 pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
 pub use action::Action;
-pub use alias::{
-    Aliases, BucketNames, SUFFIX_DIGITS, contains_its_aliases, deleter_of, is_in_trash, may_contain_trash,
-    plain_original,
-};
 pub use authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
     explicit_deny,
@@ -51,9 +47,10 @@ pub use built_in::built_in_policy;
 pub use condition::{Assumption, EmptyContext, RequestContext};
 pub use condition_key::{ConditionKey, remaining_retention_days};
 pub use date::parse_calendar_time;
-pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, UNNAMED, Verdict};
+pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
+pub use place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};

@@ -106,7 +106,7 @@ async fn create_bucket(config: &Config, credentials: &Credentials, env: &Env, ad
         tags: Vec::new(),
         root_mode: None,
     });
-    let result = member.group.propose_internal(create.into()).await;
+    let result = member.group.propose_internal(crate::core::command::CommandRequest::of_cluster(create)).await;
     stopped.cancel();
     member.close().await?;
     match result {

@@ -583,6 +583,7 @@ impl Checker {
             let mut counted = self.usage.remove(&id).unwrap_or_default();
             counted.entries_changed_ms = row.entries_changed_ms;
             counted.children = row.children;
+            counted.last_arrival = row.last_arrival;
             if self.parents.contains_key(&id) {
                 counted.quota_bytes = row.quota_bytes;
                 counted.quota_names = row.quota_names;

@@ -13,8 +13,8 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 use prost::Message;
 
+use super::access::{self, Extent};
 use super::command::*;
-use super::permissions::{self, Extent};
 use super::queries::read::{self, KeyDetails};
 use super::snapshots::diff;
 use super::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name, put};
@@ -319,7 +319,7 @@ impl MeteredBucket {
         let page = self.read(|view, address| -> std::result::Result<_, CoreError> {
             let mut found = None;
             for required in required_access(&op)? {
-                found = permissions::check(view, &SETTINGS, caller, &required, Extent::Whole)?;
+                found = access::check(view, &SETTINGS, caller, &required, Extent::Whole)?;
             }
             diff::page(view, address, request, found.as_ref())
         });

@@ -12,6 +12,7 @@ pub mod command;
 #[cfg(any(test, feature = "test-util"))]
 pub mod invariants;
 
+pub(crate) mod access;
 pub(crate) mod buckets;
 pub(crate) mod cluster_pair;
 pub(crate) mod directories;
@@ -25,7 +26,6 @@ mod keys;
 pub(crate) mod lifecycle;
 pub(crate) mod maintenance;
 mod multipart;
-pub(crate) mod permissions;
 pub(crate) mod queries;
 pub(crate) mod ranger;
 pub(crate) mod restore;
@@ -57,7 +57,7 @@ use ozone_proto::om::v1::om_response::Op;
 
 pub(crate) use buckets::shard::ShardMap;
 use buckets::{bucket, replication, setting, shard, volume};
-use command::{Command, CommandRequest, RequiredAccess};
+use command::{Command, CommandRequest, RequiredAccess, Space};
 pub use directories::cache::DirectoryCache;
 use directories::tree;
 pub use event::DropReason;
@@ -185,11 +185,11 @@ impl Executor for Core {
     }
 
     fn frees_space(request: &CommandRequest) -> bool {
-        request.command.may_use_reserved_space()
+        request.command.properties().space == Space::Frees
     }
 
     fn may_free_space(request: &CommandRequest) -> bool {
-        request.command.may_move_blocks()
+        request.command.properties().space == Space::MovesBlocks
     }
 
     fn sequence_floor(request: &CommandRequest) -> u64 {
@@ -252,22 +252,20 @@ pub(crate) fn check_commit(
 
 fn authorize_and_run(tx: &mut Tx<'_>, acl_checks: &[RequiredAccess], command: Command) -> Result<Op, CoreError> {
     migrate::admit_command(tx.stamp.layout, &command)?;
-    tx.caller.apply_policies(tx.view, tx.stamp.term, None)?;
-    acl_checks.iter().try_for_each(|required| tx.check_access(required))?;
-    let changes_definition = command.changes_definition();
-    let defined = command.defined();
+    tx.authorize(acl_checks, None)?;
+    let properties = command.properties();
+    tx.writer = site::roles::Writer::of(properties.writes, &tx.caller);
+    if properties.manages_credentials {
+        identity::user_state::require_caller_keeps_access(tx, "")?;
+    }
     let reply = run(tx, command)?;
-    if changes_definition {
+    if let Some(defined) = properties.defines {
         cluster_pair::note_change(tx, defined)?;
     }
     Ok(reply)
 }
 
 fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
-    tx.writer = site::roles::Writer::of(&command, &tx.caller);
-    if command.manages_credentials() {
-        identity::user_state::require_caller_keeps_access(tx, "")?;
-    }
     match command {
         Command::CreateVolume { volume, owner, quota, tenant } => volume::create(tx, &volume, &owner, quota, tenant),
         Command::DeleteVolume { volume } => volume::delete(tx, &volume),

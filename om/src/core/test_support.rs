@@ -16,8 +16,8 @@ use ozone_kvstore::{Batch, Store};
 use ozone_proto::om::v1::{DiffEntry, DiffSnapshots, OmResponse, om_response::Op};
 use prost::Message;
 
+use super::access::{self, Extent};
 use super::command::*;
-use super::permissions::{self, Extent};
 use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::core::command::{Intent, NewObject};
 use crate::migrate;
@@ -168,7 +168,7 @@ pub(super) fn check_access(
     caller: &Caller,
     required: &RequiredAccess,
 ) -> Result<(), CoreError> {
-    permissions::check(view, &Settings { acl_enabled: true, ..SETTINGS }, caller, required, Extent::Whole).map(drop)
+    access::check(view, &Settings { acl_enabled: true, ..SETTINGS }, caller, required, Extent::Whole).map(drop)
 }
 
 /// Reads all pages of a snapshot diff by its cursor, and returns the entries in the order of a diff without one.

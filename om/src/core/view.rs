@@ -8,8 +8,19 @@ use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 use super::DirectoryCache;
 use crate::tables::key::KeyRow;
 
-/// Decides from a directory's path and row whether a walk includes the directory's contents.
-pub(crate) type DirectoryFilter<'a> = &'a (dyn Fn(&[u8], &KeyRow) -> bool + Sync);
+/// What a walk does with the contents of a directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Passage {
+    /// It includes them.
+    Open,
+    /// They are not part of what was asked for.
+    Skipped,
+    /// It fails, unless the directory is empty.
+    Closed,
+}
+
+/// Decides the passage into a directory from its path and row.
+pub(crate) type DirectoryFilter<'a> = &'a (dyn Fn(&[u8], &KeyRow) -> Passage + Sync);
 
 /// A view of the OM's rows with an optional cache of directories and snapshot gaps.
 ///
@@ -35,14 +46,19 @@ impl<'a> NamespaceView<'a> {
         Self { rows, cache: None, filter: None }
     }
 
-    /// Returns a view of the same rows in which walks skip the contents of the directories that `filter` rejects.
+    /// Returns a view of the same rows in which `filter` decides which directories a walk enters.
     pub(crate) fn filtered<'f>(&'f self, filter: DirectoryFilter<'f>) -> NamespaceView<'f> {
         NamespaceView { rows: self.rows, cache: self.cache, filter: Some(filter) }
     }
 
-    /// Returns whether a walk includes the contents of the directory at `path`.
+    /// Returns what a walk does with the contents of the directory at `path`.
+    pub(super) fn passage(&self, path: &[u8], directory: &KeyRow) -> Passage {
+        self.filter.map_or(Passage::Open, |filter| filter(path, directory))
+    }
+
+    /// Returns whether the contents of the directory at `path` may be shown.
     pub(super) fn may_enter(&self, path: &[u8], directory: &KeyRow) -> bool {
-        self.filter.is_none_or(|filter| filter(path, directory))
+        self.passage(path, directory) == Passage::Open
     }
 
     /// Returns whether walks may skip the contents of some directories.

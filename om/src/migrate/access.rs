@@ -95,7 +95,7 @@ pub(super) fn store_open_acl_flags(tx: &mut Tx<'_>, id: BucketId) -> Result<(), 
     let Some(address) = bucket_address(tx.view, id)? else { return Ok(()) };
     let caller = tx.caller.clone();
     buckets::setting::put(tx, &address, &caller, SettingKind::PublicAccessBlock, Some(open_acl_flags()))?;
-    cluster_pair::note_change(tx, Some(Defined::Bucket(address)))
+    cluster_pair::note_change(tx, Defined::Bucket(address))
 }
 
 pub(super) fn accept(tx: &mut Tx<'_>) -> Op {

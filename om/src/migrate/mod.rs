@@ -18,6 +18,7 @@ pub mod report;
 mod statistics;
 #[cfg(test)]
 pub(crate) mod test_support;
+mod trash;
 
 use std::ops::Bound;
 
@@ -32,6 +33,7 @@ pub(crate) use self::access::{
 pub(crate) use self::authors::{keep_replication_authors, presumed_author};
 pub(crate) use self::inodes::lacks_inode_index;
 pub(crate) use self::statistics::{is_counted, lacks_statistics, statistics_cursor};
+pub(crate) use self::trash::{BucketNames, note_trash_link};
 use crate::core::CoreError;
 use crate::core::command::Command;
 use crate::core::transaction::{Tx, empty_response};
@@ -88,6 +90,11 @@ pub(crate) fn check_layout(layout: u32) -> Result<(), Error> {
          admin upgrade finalize` to convert it, or install the previous release again"
     );
     Err(Error::new(ErrorCode::NotSupported, text))
+}
+
+/// Returns whether moves record `KeyRow::original_path` and `UsageRow::last_arrival` at this layout version.
+pub(crate) const fn records_moves(layout: u32) -> bool {
+    layout >= 5
 }
 
 /// Refuses a command that could write a form which the layout version lacks.

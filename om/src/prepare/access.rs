@@ -4,13 +4,13 @@ use bytes::Bytes;
 use ozone_common::acl::Right;
 use ozone_common::name::{POSIX_ACL, VolumeName};
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::TrashPath;
 use ozone_proto::convert::required;
 use ozone_proto::om::v1 as om;
 
 use super::convert;
+use crate::core::access::{EXECUTE, READ, WRITE};
 use crate::core::command::{AclChange, AclTarget, Operation, RequiredAccess, VersionId};
-use crate::core::directories::trash;
-use crate::core::permissions::{EXECUTE, READ, WRITE};
 
 /// Parses the ACL target of a request.
 pub fn acl_target(object: Option<om::AclObject>) -> Result<AclTarget, Error> {
@@ -178,7 +178,8 @@ pub fn volume_or(address: &Bucket, on_bucket: impl FnOnce(&Bucket) -> Required) 
 pub fn rename(request: &om::RenameKey) -> Required {
     let om::RenameKey { bucket, from, to, replace, .. } = request;
     // A superuser empties the trash, so moving a tree there requires the permissions to delete it.
-    let enters_trash = trash::root_of(to).is_some_and(|root| trash::root_of(from) != Some(root));
+    let [source, target] = [from, to].map(|path| TrashPath::parse(path).map(|trash| trash.root));
+    let enters_trash = target.is_some() && source != target;
     let removal = if enters_trash { Operation::Delete } else { Operation::Unlink };
     let addition = Operation::RenameTo { replace: *replace };
     Ok([

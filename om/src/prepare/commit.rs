@@ -7,10 +7,10 @@ use ozone_common::Error;
 use ozone_common::acl::Right;
 use ozone_proto::om::v1 as om;
 
-use super::policy::needs::{self, Needs};
+use super::needs::{self, Needs};
 use super::{access, convert};
+use crate::core::access::WRITE;
 use crate::core::command::{Intent, NewObject, Operation};
-use crate::core::permissions::WRITE;
 
 /// The fields of a request that describe a new object.
 #[derive(Clone, Copy)]

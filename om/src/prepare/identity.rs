@@ -167,9 +167,9 @@ impl Identity {
         }
     }
 
-    /// Returns whether ACLs and S3's default deny apply to this call even if `om.acl_enabled` is off. The console admits
-    /// everybody who has an access key, and S3 keeps those users apart in every mode.
-    pub fn always_checks_acls(&self) -> bool {
+    /// Returns whether the console calls. It admits everybody who has an access key, and S3 keeps those users apart in
+    /// every mode. So ACLs and S3's default deny apply to its calls even if `om.acl_enabled` is off.
+    pub fn is_console(&self) -> bool {
         self.protocol == Protocol::Console
     }
 

@@ -146,6 +146,7 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
         length: entry.length,
         modified_ms: entry.modified_ms,
         backdated_from_ms: entry.backdated_from_ms,
+        original_path: entry.original_path,
         etag_md5: metadata.etag_md5,
         etag_parts: metadata.etag_parts,
         checksum: metadata.checksum,

@@ -9,38 +9,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::Error;
 use ozone_kvstore::Read;
 
-use super::principal::{Principal, Recent};
+use super::principal::Recent;
 use crate::config::groups_in;
+use crate::core::access::{Principal, Subject, Tenancy};
 use crate::core::buckets::link;
-use crate::core::command::{AclTarget, Member, RequiredAccess};
+use crate::core::command::{AclTarget, RequiredAccess};
 use crate::core::identity::tenant;
 use crate::core::{CoreError, NamespaceView};
-
-/// The tenant that contains the target of a request.
-#[derive(Clone, Debug)]
-pub(crate) struct Tenancy {
-    pub tenant: Arc<str>,
-    /// The tenant's user who is one user with the caller, if there is one.
-    pub principal: Option<Arc<Principal>>,
-    /// Whether a link leads into the tenant from another volume.
-    pub is_behind_link: bool,
-}
-
-impl Tenancy {
-    /// Returns the caller's names and groups in the tenant.
-    ///
-    /// # Errors
-    /// `PermissionDenied` if the tenant's user is suspended or revoked. Only a federated user's suspension ends by
-    /// itself.
-    pub fn active_member(&self) -> Result<Option<Arc<Member>>, Error> {
-        let Some(principal) = &self.principal else { return Ok(None) };
-        principal.require_admitted(|| 0)?;
-        Ok(principal.member.clone())
-    }
-}
 
 /// Resolves tenancies. It caches what it reads, so that most requests read no row for it.
 pub(crate) struct TenancyResolver {
@@ -72,7 +49,7 @@ impl TenancyResolver {
     pub fn resolve<V: Deref<Target: Read + Sized>>(
         &self,
         view: impl Fn() -> V,
-        (caller, is_admin): (&Arc<Principal>, bool),
+        Subject { principal: caller, is_admin, .. }: &Subject,
         required: &[RequiredAccess],
         now: Duration,
     ) -> Result<Option<Tenancy>, CoreError> {
@@ -97,7 +74,7 @@ impl TenancyResolver {
             Ok(tenant::joins_names(&NamespaceView::uncached(&*view), volume)?.then(|| Arc::from(volume)))
         })?;
         let Some(tenant) = tenant else { return Ok(None) };
-        let principal = match tenant::qualified_name(&caller.user, is_admin, &tenant) {
+        let principal = match tenant::qualified_name(&caller.user, *is_admin, &tenant) {
             Some(name) => self.principals.get_or_load(&name, now, || {
                 Principal::read(&*view(), &name, groups_in(&self.groups, &name)).map(Arc::new)
             })?,

@@ -18,7 +18,6 @@ use super::{AccessService, Context, reply};
 use crate::core::describe_secret;
 use crate::core::identity::{delegation, key_times, user_state};
 use crate::log::Log;
-use crate::prepare::identity::CredentialKind;
 use crate::tables;
 use crate::tables::secret::SecretRow;
 
@@ -168,13 +167,6 @@ impl Context<'_> {
     /// Returns the caller's name if the user chooses the request's arguments, in an own client or in the console.
     pub(super) fn requesting_user(&self) -> Option<&str> {
         self.direct_user().or((self.identity.protocol == Protocol::Console).then_some(self.identity.user.as_str()))
-    }
-
-    /// Returns whether the user has authenticated with an access key that does not expire.
-    pub(super) fn uses_access_key(&self) -> bool {
-        let has_key = self.verified_user().is_some_and(|user| !user.access_key.is_empty());
-        (has_key || self.identity.protocol == Protocol::Console)
-            && self.identity.credential == CredentialKind::Permanent
     }
 
     /// Returns the name under which a writer's leases are stored. A direct user's writers are qualified with the user's

@@ -10,16 +10,18 @@ use ozone_rpc::session::IncomingCall;
 
 use super::{AccessService, Context, reply};
 use crate::config::Config;
-use crate::core::command::Policies;
+use crate::core::access::policy::{BucketRulesCache, Change, Needs, Standard};
+use crate::core::access::{Policies, Principal, RangerCall, RequiredAccess, Subject};
+use crate::core::directories::original::may_be_in_trash;
 use crate::log::Log;
 use crate::prepare::accounts::Standing;
 use crate::prepare::authorize::Rule;
+use crate::prepare::caller::Actor;
 use crate::prepare::identity::{CredentialKind, Identity, PeerKind};
 use crate::prepare::operations::{self, Action, Kind, Resource};
 use crate::prepare::os_groups;
-use crate::prepare::policy::{self, BucketRulesCache, Subject};
-use crate::prepare::principal::{Principal, PrincipalCache};
-use crate::prepare::tenancy::{Tenancy, TenancyResolver};
+use crate::prepare::principal::PrincipalCache;
+use crate::prepare::tenancy::TenancyResolver;
 
 /// Audits a change whose call is dropped, at its deadline or with its session. The log may still commit the command.
 pub(super) struct AuditGuard<'a, L: Log> {
@@ -80,6 +82,15 @@ impl Drop for Invalidation<'_> {
     }
 }
 
+/// Returns false only if a request neither names nor lists an entry in a trash.
+fn may_reach_trash(op: &om_request::Op, required: &[RequiredAccess]) -> bool {
+    match op {
+        om_request::Op::ListKeys(_) | om_request::Op::ListVersions(_) => true,
+        om_request::Op::DeleteKeys(om::DeleteKeys { keys, .. }) => keys.iter().any(|key| may_be_in_trash(key)),
+        _ => required.iter().filter_map(|required| required.posix.as_ref()).any(|(path, _)| may_be_in_trash(path)),
+    }
+}
+
 impl<L: Log> AccessService<L> {
     /// Returns the context of a call that has passed `authorize`.
     pub(super) async fn context<'a>(
@@ -90,20 +101,9 @@ impl<L: Log> AccessService<L> {
         op: &om_request::Op,
     ) -> Result<Context<'a>, Error> {
         let required_access = operations::required_access(op)?;
-        let policies = Policies::default();
-        let groups = Vec::new();
-        let gateway_authorized = identity.gateway_authorized;
-        let context = Context {
-            call,
-            identity,
-            required_access,
-            groups,
-            superuser: false,
-            member: None,
-            gateway_authorized,
-            policies,
-            ranger: self.shared.ranger.call(|| self.shared.env.clock.now_ms(), identity.origin.address),
-        };
+        let actor = Actor::Call(call, identity);
+        let ranger = self.ranger_call(actor);
+        let context = Context { call, identity, required_access, subject: None, policies: Policies::default(), ranger };
         if identity.is_site_worker
             && let om_request::Op::LookupKey(om::LookupKey { bucket, .. })
             | om_request::Op::ListVersions(om::ListVersions { bucket, .. }) = op
@@ -126,60 +126,93 @@ impl<L: Log> AccessService<L> {
             }
             return Ok(context);
         }
-        let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
-        principal.require_admitted(|| self.shared.now_ms())?;
-        // An admin's certificate vouches for its own user.
-        let has_certificate = identity.peer == PeerKind::Client && call.peer.certificate().is_some();
-        if !has_certificate || !identity.real_user.is_empty() {
-            principal.require_account()?;
-        }
-        if !has_certificate && !identity.real_user.is_empty() {
-            Box::pin(self.shared.accounts.require(&identity.real_user)).await?;
-        }
-        // A session policy cancels a superuser's privileges, as it does an admin's.
-        let superuser = self.shared.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
+        let subject = self.admit(actor).await?;
         // The operations with this rule change volumes, and a tenant's user has no second name there.
         let required = if action.rule() == Rule::Unrestricted { &[][..] } else { &context.required_access };
         let view = || Box::new(self.shared.log.view());
-        let caller = (&principal, identity.is_admin_user);
-        let tenancy = self.authorizer.tenancies.resolve(view, caller, required, self.shared.env.clock.boot())?;
-        let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
-        // An S3 gateway knows only the policies of the user who signed, even if a link leads into that user's tenant.
-        let has_other_policies = member.is_some() && tenancy.as_ref().is_some_and(|it| it.is_behind_link);
-        let gateway_authorized = gateway_authorized && !has_other_policies;
-        let context = Context { groups: principal.groups.clone(), superuser, member, gateway_authorized, ..context };
-        if identity.has_passed_policies() && !has_other_policies {
-            return Ok(context);
+        let tenancy = self.authorizer.tenancies.resolve(view, &subject, required, self.shared.env.clock.boot())?;
+        let mut subject = subject.in_tenancy(tenancy)?;
+        let standard = if !identity.has_passed_policies() || subject.has_other_policies() {
+            Standard::of_request(self.enforces_acls(identity))
+        } else if may_reach_trash(op, &context.required_access) {
+            // The gateway has tested the conditions on the request's form.
+            subject.is_delegated = true;
+            Standard::OriginalsOnly
+        } else {
+            return Ok(Context { subject: Some(subject), ..context });
+        };
+        let policies = match operations::s3_actions(op)? {
+            Some(needs) => {
+                let needs = Needs { change: Change::of(op)?, ..needs };
+                Policies::new(needs, subject.clone(), &self.authorizer.buckets, standard)?
+            }
+            None => Policies::default(),
+        };
+        Ok(Context { subject: Some(subject), policies, ..context })
+    }
+
+    /// Returns the user for whom `actor` stands.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if nothing may be done for her: she is suspended, revoked or deleted, or has no usable account.
+    pub(super) async fn admit(&self, actor: Actor<'_>) -> Result<Subject, Error> {
+        let (user, config) = (actor.user(), &self.shared.config);
+        let principal = self.principal(user, actor.asserted_groups()).await?;
+        principal.require_admitted(|| self.shared.now_ms())?;
+        let session = Some(actor.session_policy()).filter(|document| !document.is_empty());
+        let subject = Subject {
+            tenancy: None,
+            is_admin: false,
+            // A session policy cancels a superuser's privileges, as it does an admin's.
+            is_superuser: config.is_superuser_group(&principal.groups) && session.is_none(),
+            is_session: session.is_some(),
+            session: session.map(|document| self.authorizer.principals.session_policy(user, document)),
+            is_delegated: false,
+            address: actor.address(),
+            is_encrypted: true,
+            now_ms: self.shared.env.clock.now_ms(),
+            principal,
+        };
+        match actor {
+            Actor::Call(call, identity) => {
+                // An admin's certificate vouches for its own user.
+                let has_certificate = identity.peer == PeerKind::Client && call.peer.certificate().is_some();
+                if !user.is_empty() && (!has_certificate || !identity.real_user.is_empty()) {
+                    subject.principal.require_account()?;
+                }
+                if !has_certificate && !identity.real_user.is_empty() {
+                    Box::pin(self.shared.accounts.require(&identity.real_user)).await?;
+                }
+                Ok(Subject {
+                    is_admin: identity.is_admin_user,
+                    is_session: identity.credential == CredentialKind::Session,
+                    is_delegated: identity.is_delegated(),
+                    is_encrypted: identity.is_encrypted,
+                    ..subject
+                })
+            }
+            Actor::Author { author, .. } if author.is_deleted => {
+                Err(Error::new(ErrorCode::PermissionDenied, format!("user `{user}` was deleted")))
+            }
+            Actor::Author { .. } => {
+                subject.principal.require_account()?;
+                Ok(Subject { is_admin: config.is_admin(user), is_delegated: true, ..subject })
+            }
+            Actor::Tested { user: "", is_encrypted, .. } => Ok(Subject { is_encrypted, ..subject }),
+            Actor::Tested { is_encrypted, .. } => {
+                subject.principal.require_account()?;
+                Ok(Subject { is_admin: config.is_admin(user), is_encrypted, ..subject })
+            }
         }
-        let subject = Subject { tenancy, ..self.policy_subject(identity, principal) };
-        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.enforces_acls(identity))?;
-        Ok(Context { policies, ..context })
+    }
+
+    pub(super) fn ranger_call(&self, actor: Actor<'_>) -> RangerCall {
+        self.shared.ranger.call(|| self.shared.env.clock.now_ms(), actor.address())
     }
 
     /// Returns whether ACLs, and S3's default deny, apply to a call.
     pub(super) fn enforces_acls(&self, identity: &Identity) -> bool {
-        self.shared.config.enforces_acls() || identity.always_checks_acls()
-    }
-
-    /// Returns the inputs for evaluating policies, for a call that must do so for each of many buckets.
-    pub(super) async fn policy_inputs(&self, identity: &Identity) -> Result<(Subject, Arc<BucketRulesCache>), Error> {
-        let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
-        Ok((self.policy_subject(identity, principal), self.authorizer.buckets.clone()))
-    }
-
-    fn policy_subject(&self, identity: &Identity, principal: Arc<Principal>) -> Subject {
-        let session = Some(identity.session_policy.as_str()).filter(|document| !document.is_empty());
-        Subject {
-            principal,
-            tenancy: None,
-            is_admin: identity.is_admin_user,
-            session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
-            is_session: identity.credential == CredentialKind::Session,
-            is_delegated: identity.is_delegated(),
-            address: identity.origin.address,
-            is_encrypted: identity.is_encrypted,
-            now_ms: self.shared.env.clock.now_ms(),
-        }
+        self.shared.config.enforces_acls() || identity.is_console()
     }
 
     pub(super) async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {

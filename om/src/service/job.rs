@@ -3,7 +3,7 @@
 //! The same check refuses new rules, stops running ones and explains that in the status. Nothing about a stop is stored,
 //! so the work resumes when the permissions return.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -11,105 +11,45 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
 use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
-use ozone_ranger::{Access, Kind, Outcome};
 
 use super::read_check::CallerRights;
 use super::{AccessService, Context, reply};
+use crate::core::access::{self, policy::Standard};
 use crate::core::buckets::job::{self, Job, Rules};
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, RequiredAccess};
 use crate::core::queries::read::{self, KeySelector};
-use crate::core::ranger::Ranger;
 use crate::core::{CoreError, NamespaceView, empty_response, find_bucket};
 use crate::log::Log;
+use crate::prepare::caller::Actor;
 use crate::prepare::convert;
-use crate::prepare::policy::needs::{self, Need, Needs, Scope, Target};
-use crate::prepare::policy::{self, Subject};
-use crate::tables::bucket::BucketRow;
+use crate::prepare::needs::{self, Needs, Scope, Target};
 
 fn denied(text: String) -> Error {
     Error::new(ErrorCode::PermissionDenied, text)
 }
 
-/// Checks `needs` against the policies, and returns the author as their bucket knows her, with its address and row.
+/// Checks `needs` against the policies, and returns the author as their bucket knows her, with its address. As over S3,
+/// a user with policies needs an `Allow` for its actions in every mode. Work that has only vetoes needs none.
 fn check_policies(
     view: &NamespaceView<'_>,
     rights: &CallerRights,
     needs: Needs,
-) -> Result<(Caller, Address, BucketRow), CoreError> {
+) -> Result<(Caller, Address), CoreError> {
     let Scope::Bucket(address) = &needs.scope else { return Err(Error::internal("a job has no bucket").into()) };
     let address = address.clone();
-    let bucket = find_bucket(view, &address)?;
-    let reach = vec![RequiredAccess::to_reach(address.clone())];
-    let mut check = rights.check(view, reach, |subject| policy::check_job(needs, subject, &rights.buckets))?;
+    find_bucket(view, &address)?;
+    let standard = if needs.grants.is_empty() { Standard::DenyOnly } else { Standard::NeedsAllow };
+    let mut check = rights.check(view, vec![RequiredAccess::to_reach(address.clone())], Some(needs), standard)?;
     check.run(view)?;
-    Ok((check.caller, address, bucket))
+    Ok((check.caller, address))
 }
 
 /// Checks one request of a job for all keys that its rules can ever cover.
-///
-/// Native ACLs and modes are per key, and say nothing about future keys. So only a policy can allow the work, and only
-/// the owner, who can turn modes off, is exempt from them.
 fn check_work(view: &NamespaceView<'_>, rights: &CallerRights, needs: Needs) -> Result<(), CoreError> {
-    let actions = Vec::from_iter(BTreeSet::from_iter(needs.grants.iter().map(|(action, _)| action.to_string())));
     let grants = needs.grants.clone();
-    let (caller, address, bucket) = check_policies(view, rights, needs)?;
-    if !caller.admin && bucket.ranger.is_some() {
-        let source = link::follow(view, &address)?.0.unwrap_or(address);
-        let ranger = Ranger::of(view, &caller, (&source, &bucket))?;
-        let is_owner = caller.is(&bucket.owner) || caller.superuser;
-        let refusal = ranger.map_or(Ok(None), |ranger| ranger_refusal(view, &ranger, &bucket, &grants, is_owner))?;
-        return refusal
-            .map_or(Ok(()), |reason| Err(denied(format!("`{source}` is bound to Ranger, and {reason}")).into()));
-    }
-    let reason = if caller.is(&bucket.owner) || actions.is_empty() {
-        return Ok(());
-    } else if !caller.policy_allows && !caller.is_admin_user {
-        format!("no policy allows {} for all keys of the rules", actions.join(" and "))
-    } else if bucket.posix_permissions && !caller.superuser && !caller.admin {
-        "modes can protect its files".to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(denied(format!("user `{}` does not own `{address}`, and {reason}", caller.user)).into())
-}
-
-/// Returns the reason that Ranger does not allow a job's actions for all keys that its rules can ever cover.
-fn ranger_refusal(
-    view: &NamespaceView<'_>,
-    ranger: &Ranger<'_>,
-    bucket: &BucketRow,
-    grants: &[Need],
-    is_owner: bool,
-) -> Result<Option<String>, CoreError> {
-    let is_hdfs = ranger.kind() == Kind::Hdfs;
-    let owner = if is_hdfs { String::new() } else { ranger.enter(view, bucket)? };
-    for (action, target) in grants {
-        let (Target::Prefix(prefix) | Target::Listing(prefix, _)) = target else { continue };
-        let accesses: &[Access] = match action {
-            // The other site would not apply the policies.
-            Action::ListBucketVersions => return Ok(Some("only an admin can replicate it".to_owned())),
-            Action::ListBucket if is_hdfs => &[Access::Read],
-            Action::ListBucket => &[Access::List],
-            Action::PutObject if is_hdfs => &[Access::Write],
-            _ if is_hdfs && !is_owner => return Ok(Some("the sticky bit can protect its files".to_owned())),
-            _ if is_hdfs => &[Access::Write],
-            Action::PutObject => &[Access::Create, Access::Write],
-            _ => &[Access::Delete],
-        };
-        let directory = &prefix[..prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)];
-        let allows_at = |path: &[u8], access| ranger.ask(path, &owner, access).outcome == Outcome::Allowed;
-        let allows = |access: &&Access| match **access {
-            Access::List => allows_at(b"", Access::List),
-            access => ranger.allows_all_below(directory, access) && (!is_hdfs || allows_at(directory, access)),
-        };
-        if is_hdfs && ranger.may_deny_below(directory, Access::Execute) {
-            return Ok(Some("a policy may deny execute for a directory of the rules".to_owned()));
-        } else if let Some(access) = accesses.iter().find(|access| !allows(access)) {
-            return Ok(Some(format!("no policy allows {} for all keys of the rules", access.name())));
-        }
-    }
-    Ok(None)
+    let (caller, address) = check_policies(view, rights, needs)?;
+    access::check_work(view, &caller, &address, &grants)
 }
 
 /// Checks that no policy refuses the tags of the version that `lookup` finds, because replication sends them with it.
@@ -147,42 +87,8 @@ fn check_log_target(view: &NamespaceView<'_>, Job { address, rules, .. }: &Job) 
 }
 
 impl<L: Log> AccessService<L> {
-    /// Returns an author's current permissions, within the limits of the session in which she set the rules.
-    pub(super) async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
-        let Author { user, session_policy, .. } = author;
-        if author.is_deleted {
-            return Err(denied(format!("user `{user}` was deleted")));
-        }
-        let principal = self.principal(user, &author.groups).await?;
-        principal.require_admitted(|| self.shared.now_ms())?;
-        principal.require_account()?;
-        let session =
-            (!session_policy.is_empty()).then(|| self.authorizer.principals.session_policy(user, session_policy));
-        let is_admin = self.shared.config.is_admin(user);
-        let caller = Caller {
-            user: user.clone(),
-            groups: principal.groups.clone(),
-            admin: is_admin && session.is_none(),
-            is_admin_user: is_admin,
-            ranger: self.shared.ranger.call(|| self.shared.env.clock.now_ms(), author.address.parse().ok()),
-            superuser: self.shared.config.is_superuser_group(&principal.groups) && session.is_none(),
-            ..Caller::default()
-        };
-        let subject = Subject {
-            principal,
-            tenancy: None,
-            is_admin,
-            is_session: session.is_some(),
-            is_delegated: true,
-            session,
-            address: author.address.parse().ok(),
-            // The work uses no connection of the user's.
-            is_encrypted: true,
-            now_ms: self.shared.env.clock.now_ms(),
-        };
-        let buckets = self.authorizer.buckets.clone();
-        let tenancies = self.authorizer.tenancies.detached();
-        Ok(CallerRights { settings: self.shared.config.settings(), caller, subject, buckets, tenancies })
+    async fn author_rights(&self, author: &Author) -> Result<CallerRights, Error> {
+        self.rights(Actor::Author { author, always_checks_acls: false }).await
     }
 
     /// Returns whether no user's permissions limit a job.

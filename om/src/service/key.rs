@@ -12,39 +12,22 @@ use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, KeyService, reply};
+use crate::core::access::{Allowed, hide_attributes};
 use crate::core::command::{
     Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, NewObject, RewriteKey, RewriteWork, SetMeta,
     WorkCommand,
 };
-use crate::core::permissions::{Permissions, hide_attributes};
 use crate::core::queries::list;
 use crate::core::queries::read::{self, KeyDetails};
 use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
 use crate::prepare::commit::{Description, Purpose};
 use crate::prepare::convert;
 
 /// Maximum number of parts that a lookup reads on a runtime thread. More are read on a blocking thread.
 const NONBLOCKING_PARTS_MAX: usize = 64;
-
-/// Runs a listing of `prefix` without the directories that `permissions` hide. An anonymous listing also omits
-/// the contents of the trash.
-fn list_permitted<T>(
-    view: &NamespaceView<'_>,
-    permissions: Option<&Permissions<'_>>,
-    is_anonymous: bool,
-    prefix: &[u8],
-    list: impl FnOnce(&NamespaceView<'_>) -> Result<T, CoreError>,
-) -> Result<T, CoreError> {
-    let public = is_anonymous.then(|| view.filtered(&|path, _| !ozone_iam::is_in_trash(path)));
-    let view = public.as_ref().unwrap_or(view);
-    match permissions {
-        Some(permissions) => permissions.list(view, prefix, list),
-        None => list(view),
-    }
-}
 
 /// A `LookupKey` whose names are validated.
 struct Lookup {
@@ -54,20 +37,25 @@ struct Lookup {
     request: om::LookupKey,
     /// Whether the caller is an S3 gateway, which evaluates policies on the result.
     is_for_s3: bool,
+    settings: Settings,
 }
 
 impl Lookup {
-    /// Describes the key for a reader with `permissions`, or returns `None` if that needs over `parts_max` part rows.
+    /// Describes the key for an allowed reader, or returns `None` if that needs over `parts_max` part rows.
     fn run(
         &self,
         view: &NamespaceView<'_>,
-        permissions: Option<&Permissions<'_>>,
+        allowed: &Allowed<'_>,
         parts_max: usize,
     ) -> Result<Option<KeyDetails>, CoreError> {
         let found = read::find_key(view, &self.address, &self.key, self.selector.clone())?;
         let mut details = read::describe_range(view, &self.key, &found, &self.request, parts_max)?;
-        if let Some(details) = details.as_mut().filter(|_| permissions.is_some()) {
+        if let Some(details) = details.as_mut().filter(|_| allowed.permissions.is_some()) {
             hide_attributes(&mut details.info, true);
+        }
+        if let Some(details) = details.as_mut().filter(|_| !self.is_for_s3) {
+            let object = (&self.address, &self.key, self.selector.version.as_ref());
+            allowed.caller.withhold(view, &self.settings, object, &mut details.info)?;
         }
         if let Some(details) = details.as_mut().filter(|_| self.is_for_s3 && found.in_snapshot) {
             let present = snapshot::present_row(view, &found.bucket, self.key.as_bytes(), &found.row)?;
@@ -140,7 +128,8 @@ impl<L: Log> KeyService<L> {
         let refresh = request.refresh;
         self.shared.log.read_barrier().await?;
         let is_for_s3 = context.identity.has_passed_policies();
-        let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3 }).await?;
+        let settings = self.shared.config.settings();
+        let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3, settings }).await?;
         self.locate_key(context, found, wants_keys, refresh).await
     }
 
@@ -196,15 +185,13 @@ impl<L: Log> KeyService<L> {
     async fn read_key(&self, context: &Context<'_>, lookup: Lookup) -> Result<KeyDetails, Error> {
         let lookup = Arc::new(lookup);
         let short = lookup.clone();
-        let first = self
-            .access
-            .read_checked(context, move |view, permissions| short.run(view, permissions, NONBLOCKING_PARTS_MAX));
+        let first =
+            self.access.read_checked(context, move |view, allowed| short.run(view, allowed, NONBLOCKING_PARTS_MAX));
         if let Some(details) = first.await? {
             return Ok(details);
         }
-        let second = self
-            .access
-            .read_blocking_checked(context, move |view, permissions| lookup.run(view, permissions, usize::MAX));
+        let second =
+            self.access.read_blocking_checked(context, move |view, allowed| lookup.run(view, allowed, usize::MAX));
         second.await?.ok_or_else(|| Error::internal("a lookup without a limit reached its limit"))
     }
 
@@ -221,10 +208,9 @@ impl<L: Log> KeyService<L> {
         let is_anonymous = context.identity.is_anonymous();
         // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
         self.access
-            .read_blocking_checked(context, move |view, permissions| {
-                let page = list_permitted(view, permissions, is_anonymous, &request.prefix, |view| {
-                    list::keys(view, &address, &request)
-                })?;
+            .read_blocking_checked(context, move |view, allowed| {
+                let page =
+                    allowed.list(view, is_anonymous, &request.prefix, |view| list::keys(view, &address, &request))?;
                 Ok(reply(Op::Keys(page)))
             })
             .await
@@ -235,8 +221,8 @@ impl<L: Log> KeyService<L> {
         let is_for_site = context.identity.is_other_site || context.identity.is_site_worker;
         let is_anonymous = context.identity.is_anonymous();
         self.access
-            .read_blocking_checked(context, move |view, permissions| {
-                let page = list_permitted(view, permissions, is_anonymous, &request.prefix, |view| {
+            .read_blocking_checked(context, move |view, allowed| {
+                let page = allowed.list(view, is_anonymous, &request.prefix, |view| {
                     version::list(view, &address, &request, is_for_site)
                 })?;
                 Ok(reply(Op::Versions(page)))

@@ -42,6 +42,7 @@ mod job;
 #[cfg(test)]
 mod job_test;
 mod key;
+mod large_move;
 #[cfg(test)]
 mod linearizability_test;
 mod login;
@@ -106,14 +107,14 @@ mod user;
 mod user_state_test;
 #[cfg(test)]
 mod volume_acl_test;
+#[cfg(test)]
+mod withheld_test;
 mod work;
 #[cfg(test)]
 mod work_test;
 mod write_streams;
 #[cfg(test)]
 mod write_streams_test;
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -135,9 +136,11 @@ use self::ranger::RangerAudit;
 pub(crate) use self::read_placement::run_blocking;
 pub use self::secret::check_name;
 pub(crate) use self::shared::Shared;
-use crate::core::command::{Caller, Command, Member, Policies, RangerCall, RequiredAccess, SiteCommand};
+use crate::core::access::Subject;
+use crate::core::command::{Caller, Command, Policies, RangerCall, RequiredAccess, SiteCommand};
 use crate::log::{Call, Log};
 use crate::prepare::authorize::authorize;
+use crate::prepare::caller::Actor;
 use crate::prepare::identity::Identity;
 use crate::prepare::operations::{self, Action, Kind, Resource};
 
@@ -147,14 +150,8 @@ pub(crate) struct Context<'a> {
     pub identity: &'a Identity,
     /// The ACL permissions that the call requires.
     pub required_access: Vec<RequiredAccess>,
-    /// The groups that the calling user belongs to.
-    pub groups: Vec<String>,
-    /// Whether the user is in `om.superuser_group`.
-    pub superuser: bool,
-    /// The tenant's user who is one user with the caller, if the call's bucket is in that tenant.
-    pub member: Option<Arc<Member>>,
-    /// Whether an S3 gateway has allowed the call under the rules that apply to the caller.
-    pub gateway_authorized: bool,
+    /// The calling user, unless the call needs nothing from the user database.
+    pub subject: Option<Subject>,
     /// The check of S3's access rules.
     pub policies: Policies,
     /// The policies of the buckets that are bound to Ranger.
@@ -173,28 +170,8 @@ impl Context<'_> {
 
     /// Returns the caller, for ownership and ACL checks.
     pub fn caller(&self) -> Caller {
-        let Identity { user, admin, is_admin_user, .. } = self.identity;
-        Caller {
-            user: user.clone(),
-            groups: self.groups.clone(),
-            member: self.member.clone(),
-            admin: *admin,
-            is_admin_user: *is_admin_user,
-            gateway_authorized: self.gateway_authorized,
-            policy_allows: false,
-            superuser: self.superuser,
-            ignores_own_modes: false,
-            policies: self.policies.clone(),
-            ranger: self.ranger.clone(),
-            direct: self.direct_user().is_some(),
-            uses_access_key: self.uses_access_key(),
-            always_checks_acls: self.identity.always_checks_acls(),
-            is_other_site: self.identity.is_other_site,
-            cleans_table: self.identity.cleans_table,
-            asserted_groups: self.identity.asserted_groups.clone(),
-            session_policy: self.identity.session_policy.clone(),
-            origin: self.identity.origin.clone(),
-        }
+        let caller = Caller::new(Actor::Call(self.call, self.identity), self.subject.as_ref(), self.ranger.clone());
+        Caller { policies: self.policies.clone(), ..caller }
     }
 
     /// Returns the owner that the request specifies, or the calling user if `requested` is empty.
@@ -205,7 +182,8 @@ impl Context<'_> {
                 requested.len()
             )));
         }
-        let own = self.member.as_ref().map_or(&self.identity.user, |member| &member.name);
+        let member = self.subject.as_ref().and_then(Subject::member);
+        let own = member.as_ref().map_or(&self.identity.user, |member| &member.name);
         Ok(if requested.is_empty() { own.clone() } else { requested })
     }
 }

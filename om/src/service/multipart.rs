@@ -70,8 +70,8 @@ impl<L: Log> KeyService<L> {
         let address = convert::address(request.bucket.clone())?;
         let page = self
             .access
-            .read_blocking_checked(context, move |view, permissions| {
-                list::uploads(view, &address, &request, permissions)
+            .read_blocking_checked(context, move |view, allowed| {
+                list::uploads(view, &address, &request, allowed.permissions.as_ref())
             })
             .await?;
         Ok(reply(Op::Uploads(page)))

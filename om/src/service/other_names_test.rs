@@ -1,10 +1,13 @@
 //! Tests that the trash, snapshots, links and `/tmp` give no access that a file's own name does not.
 
+use std::sync::atomic::Ordering;
+
 use ozone_common::ErrorCode;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 use serde_json::json;
 
 use super::policy_test::{Lake, acl_object, at, bytes, get, lake, put, rename, statement};
+use crate::tables::{LAYOUT, LAYOUT_FLOOR};
 
 fn mkdir(path: &str, mode: u32) -> Op {
     let attributes = Some(om::Attributes { mode: Some(mode), ..Default::default() });
@@ -21,20 +24,22 @@ fn snapshot(name: &str) -> Op {
 
 #[tokio::test]
 async fn a_file_in_any_trash_is_as_readable_as_before() {
-    let allow = |resource| statement("Allow", "GetObject", resource);
+    let allow = |resource| statement("Allow", "GetObject*", resource);
     let policies = [
         vec![allow("lake/*"), statement("Deny", "GetObject", "lake/data/secret/*")],
-        vec![json!({"Effect": "Allow", "Action": "s3:GetObject", "NotResource": "arn:aws:s3:::lake/data/secret/*"})],
+        vec![json!({"Effect": "Allow", "Action": "s3:GetObject*", "NotResource": "arn:aws:s3:::lake/data/secret/*"})],
         vec![allow("lake/data/b"), allow("lake/.Trash/*"), allow("lake/user/*")],
     ];
-    for trash in [".Trash/alice/Current/", "user/alice/.Trash/Current/"] {
+    let trashes = [".Trash/alice/Current/", "user/alice/.Trash/Current/"];
+    for (trash, layout) in trashes.into_iter().flat_map(|trash| [(trash, LAYOUT_FLOOR), (trash, LAYOUT)]) {
         for name in ["", "s3v/lake/", "team/link/", "tmp/", ".reserved/volumes/s3v/lake/", ".reserved/raw/"] {
             let lake = Lake::new(true).await;
+            lake.0.om.shared.log.layout.store(layout, Ordering::SeqCst);
             let data = format!("{trash}{name}data");
             lake.expect("alice", [(put(&format!("{trash}{name}")), true), (rename("data", &data), true)]).await;
             for (index, policy) in policies.iter().enumerate() {
-                // Another name may be a directory's, so the `Allow` for one file grants nothing below it.
-                let is_readable = index != 2 || !["team/link/", "tmp/"].contains(&name);
+                // Without a record, another name may be a directory's, so the `Allow` for one file grants nothing below it.
+                let is_readable = layout == LAYOUT || index != 2 || !["team/link/", "tmp/"].contains(&name);
                 lake.bucket_policy(policy.clone()).await;
                 lake.expect(
                     "bob",

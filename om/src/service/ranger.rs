@@ -124,7 +124,8 @@ impl Drop for RangerAudit<'_> {
     fn drop(&mut self) {
         let Self(context, action) = self;
         let mut number = 0;
-        context.ranger.replay((&context.identity.user, &context.groups), |check, engine, request, decision| {
+        let groups = context.subject.as_ref().map_or(&[][..], |subject| &subject.principal.groups);
+        context.ranger.replay((&context.identity.user, groups), |check, engine, request, decision| {
             let id = format_args!("{}-{}-{number}", context.call.request_id, context.call.sequence);
             let event = Event { is_allowed: check.is_allowed, operation: hdfs_name(*action), id: &id, host: &HOST };
             if let Some(line) = engine.audit_line(request, decision, &event) {

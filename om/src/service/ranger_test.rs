@@ -1,9 +1,9 @@
 //! Tests buckets that are bound to Ranger, with policies from a file. `ozone-ranger` tests the policies themselves.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ozone_common::ErrorCode;
-use ozone_kvstore::Batch;
 use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op, om_response::Op as Reply};
 use prost::Message;
 use serde_json::{Value, json};
@@ -13,10 +13,11 @@ use super::policy_test::{Lake, at, bytes, get, lake, put, remove, rename, settin
 use super::service_test::{gateway, setup};
 use crate::RangerSource;
 use crate::background::ranger::Service;
-use crate::core::permissions::TREE_PATHS_MAX;
+use crate::core::NamespaceView;
+use crate::core::access::{TREE_PATHS_MAX, TreeScan};
 use crate::log::Log;
-use crate::tables::bucket::{self, BucketRow};
-use crate::tables::{encode, ranger};
+use crate::prepare::convert;
+use crate::tables::{LAYOUT, LAYOUT_FLOOR, ranger};
 
 const RWX: &str = "read write execute";
 const OZONE_ALL: &str = "read write create list delete";
@@ -168,14 +169,18 @@ async fn the_sticky_bit_binds_a_user_whom_a_policy_allows() {
 }
 
 #[tokio::test]
-async fn a_listing_omits_what_neither_a_policy_nor_all_modes_show() {
+async fn a_listing_fails_at_what_neither_a_policy_nor_all_modes_show() {
+    let keys = |prefix| Op::ListKeys(om::ListKeys { bucket: lake(), prefix: bytes(prefix), ..Default::default() });
+    let listings = || {
+        [("", false), ("data/s", false), ("data/b", true), ("o", true)].map(|(it, is_allowed)| (keys(it), is_allowed))
+    };
     let mut bound = Bound::new("hdfs", &[deny("bob", "read", "/data/secret")]).await;
-    assert_eq!(bound.keys("bob").await, ["data/b", "open/a"]);
+    bound.lake.expect("bob", listings()).await;
     bound.lake.expect("alice", [(chmod("data", 0o700), true)]).await;
     let mut only_data = allow("bob", RWX, "/data");
     only_data["resources"]["path"]["isRecursive"] = json!(false);
     bound.set(&[only_data]).await;
-    assert_eq!(bound.keys("bob").await, ["data/b", "open/a"]);
+    bound.lake.expect("bob", listings()).await;
     let summary = om::GetContentSummary { bucket: lake(), path: bytes("data") };
     bound.lake.expect("bob", [(Op::GetContentSummary(summary), false)]).await;
 }
@@ -252,7 +257,10 @@ async fn no_move_brings_a_protected_file_under_an_allow() {
     // Nor can a place in the trash pretend that the file came from there.
     lake.expect("root", [(put(".Trash/bob/Current/open/"), true), (chmod(".Trash/bob/Current/open", 0o777), true)])
         .await;
-    lake.expect("bob", [(rename("data/other/pay", ".Trash/bob/Current/open/pay"), false)]).await;
+    let trashed = ".Trash/bob/Current/open/pay";
+    let steps =
+        [(rename("data/other/pay", trashed), true), (get(trashed), false), (rename(trashed, "open/pay"), false)];
+    lake.expect("bob", steps).await;
 }
 
 #[tokio::test]
@@ -338,7 +346,9 @@ async fn a_suffix_in_the_trash_takes_no_file_from_under_a_deny() {
     let (lake, trashed) = (&bound.lake, ".Trash/bob/Current/data/secret");
     bound.trash("bob", "data/secret/pay").await;
     lake.run("root", put("data/secret/pay")).await.unwrap();
-    lake.expect("bob", [(rename("data/secret/pay", &format!("{trashed}/pay7")), false)]).await;
+    let other = format!("{trashed}/other");
+    lake.expect("bob", [(rename("data/secret/pay", &other), true), (get(&other), false)]).await;
+    lake.run("root", put("data/secret/pay")).await.unwrap();
     let suffixed = bound.trash("bob", "data/secret/pay").await;
     let cases = [
         (get(&suffixed), false),
@@ -350,28 +360,21 @@ async fn a_suffix_in_the_trash_takes_no_file_from_under_a_deny() {
 }
 
 #[tokio::test]
-async fn a_deny_covers_the_suffixes_of_release_0_2_wherever_a_bucket_can_have_them() {
-    let (old, hidden) =
-        (".Trash/bob/Current/data/secret4711/pay", ".snapshot/s/.Trash/bob/Current/data/secret4711/pay");
+async fn a_deny_covers_any_suffix_only_on_entries_without_a_recorded_original() {
     let policies = [allow("bob", RWX, "/"), deny("bob", "read", "/data/secret")];
-    let Bound { lake, .. } = &Bound::new("hdfs", &policies).await;
-    // In a new bucket, the number is a part of the name.
-    lake.expect("bob", [(put(old), true), (get(old), true)]).await;
+    let bound = Bound::new("hdfs", &policies).await;
+    let lake = &bound.lake;
+    lake.run("bob", put("data/secret1/own")).await.unwrap();
+    let recorded = bound.trash("bob", "data/secret1/own").await;
+    lake.expect("bob", [(get(&recorded), true), (rename(&recorded, "data/own"), true)]).await;
 
-    let store = &lake.0.om.shared.log.store;
-    let row = bucket::get(&**store, "s3v", "lake").unwrap().unwrap();
-    let mut rows = Batch::default();
-    rows.put(bucket::TABLE, bucket::key("s3v", "lake"), encode(&BucketRow { has_only_time_suffixes: false, ..row }));
-    store.write(&rows).unwrap();
-    lake.run("root", bind("", false)).await.unwrap();
-    lake.expect("bob", [(get(old), false), (rename(".Trash/bob/Current/data", "mine"), false)]).await;
-
-    lake.expect("root", [snapshot(), remove(".Trash", false), bind("", false)].map(|op| (op, true))).await;
-    lake.expect("bob", [(get(".snapshot/s/data/b"), true), (get(hidden), false)]).await;
-
-    let delete = Op::DeleteSnapshot(om::DeleteSnapshot { bucket: self::lake(), name: "s".into() });
-    lake.expect("root", [delete, bind("", false)].map(|op| (op, true))).await;
-    lake.expect("bob", [(put(old), true), (get(old), true)]).await;
+    lake.0.om.shared.log.layout.store(LAYOUT_FLOOR, Ordering::SeqCst);
+    let old = ".Trash/bob/Current/data/secret4711";
+    lake.expect("root", [(rename("data/secret", old), true)]).await;
+    lake.0.om.shared.log.layout.store(LAYOUT, Ordering::SeqCst);
+    lake.expect("bob", [(get(&format!("{old}/pay")), false), (rename(".Trash/bob/Current/data", "mine"), false)]).await;
+    lake.expect("root", [snapshot(), remove(".Trash", false)].map(|op| (op, true))).await;
+    lake.expect("bob", [(get(".snapshot/s/data/b"), true), (get(&format!(".snapshot/s/{old}/pay")), false)]).await;
 }
 
 #[tokio::test]
@@ -383,6 +386,27 @@ async fn the_names_of_entries_in_the_trash_limit_the_work_of_a_move() {
     }
     let refused = lake.run("bob", rename(&trashed, "data/big")).await.unwrap_err();
     assert!(refused.message.contains("too many entries to check"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_large_directory_moves_under_an_allow_unless_that_reveals_an_entry() {
+    let Bound { lake, .. } = &Bound::new("hdfs", &[allow("bob", RWX, "/open")]).await;
+    lake.expect("alice", [(chmod("data", 0o777), true), (chmod("data/b", 0o600), true)]).await;
+    for number in 0..=TREE_PATHS_MAX {
+        lake.run("bob", put(&format!("data/out/{number}"))).await.unwrap();
+    }
+    let scan = || {
+        let (rows, address) = (lake.0.om.shared.log.view(), convert::address(self::lake()).unwrap());
+        TreeScan::of_large_directory(
+            &NamespaceView::uncached(&rows),
+            &address,
+            &convert::key(bytes("data/out")).unwrap(),
+        )
+    };
+    let before = scan().unwrap().unwrap();
+    lake.expect("bob", [(rename("data/b", "data/out/z"), true), (rename("data/out", "open/table"), false)]).await;
+    assert_ne!(scan().unwrap().unwrap(), before, "an earlier check must not cover an entry that has arrived since");
+    lake.expect("bob", [(rename("data/out/z", "data/b"), true), (rename("data/out", "open/table"), true)]).await;
 }
 
 #[tokio::test]

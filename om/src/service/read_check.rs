@@ -7,13 +7,13 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_request;
 
 use super::{AccessService, Context};
-use crate::core::command::{Caller, Policies, RequiredAccess};
-use crate::core::permissions::{self, Extent, Permissions};
+use crate::core::access::policy::{BucketRulesCache, Change, Needs, Standard};
+use crate::core::access::{self, Allowed, Caller, Extent, Policies, Question, RequiredAccess, Subject};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
+use crate::prepare::caller::Actor;
 use crate::prepare::operations;
-use crate::prepare::policy::{self, BucketRulesCache, Subject};
-use crate::prepare::tenancy::{Tenancy, TenancyResolver};
+use crate::prepare::tenancy::TenancyResolver;
 
 /// Everything that is needed to check a call on another thread.
 pub(super) struct ReadCheck {
@@ -23,14 +23,9 @@ pub(super) struct ReadCheck {
 }
 
 impl ReadCheck {
-    /// Checks the call against `view`. Returns the caller's POSIX permissions if they restrict the result.
-    pub fn run(&mut self, view: &NamespaceView<'_>) -> Result<Option<Permissions<'_>>, CoreError> {
-        self.caller.apply_policies(view, 0, None)?;
-        let mut found = None;
-        for required in &self.required {
-            found = permissions::check(view, &self.settings, &self.caller, required, Extent::Whole)?;
-        }
-        Ok(found)
+    /// Checks the call against `view`.
+    pub fn run<'a>(&'a mut self, view: &'a NamespaceView<'a>) -> Result<Allowed<'a>, CoreError> {
+        access::require(view, &self.settings, &mut self.caller, Question::new(&self.required, Extent::Whole))
     }
 }
 
@@ -59,35 +54,62 @@ impl CallerRights {
 
     /// Returns the check that `op` would get as a call of its own.
     pub fn check_for(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<ReadCheck, CoreError> {
-        let requires_allow = self.settings.enforces_acls(&self.caller);
-        self.check(view, operations::required_access(op)?, |subject| {
-            policy::check_for(op, subject, &self.buckets, requires_allow)
-        })
+        self.check_as(view, op, Change::of(op)?)
     }
 
-    /// Returns a check of `required` and of the policies, for whoever the caller is in the target's tenant.
+    /// Like [`Self::check_for`], with the given values for the conditions of policies.
+    pub fn check_as(
+        &self,
+        view: &NamespaceView<'_>,
+        op: &om_request::Op,
+        change: Change,
+    ) -> Result<ReadCheck, CoreError> {
+        let needs = operations::s3_actions(op)?.map(|needs| Needs { change, ..needs });
+        let standard = Standard::of_request(self.settings.enforces_acls(&self.caller));
+        self.check(view, operations::required_access(op)?, needs, standard)
+    }
+
+    /// Returns a check of `required` and of `needs`, for whoever the caller is in the target's tenant.
     pub fn check(
         &self,
         view: &NamespaceView<'_>,
         required: Vec<RequiredAccess>,
-        policies: impl FnOnce(Subject) -> Result<Policies, Error>,
+        needs: Option<Needs>,
+        standard: Standard,
     ) -> Result<ReadCheck, CoreError> {
-        let own = (&self.subject.principal, self.subject.is_admin);
+        let subject = self.subject_in(view, &required)?;
+        let member = subject.member();
+        let policies = needs.map(|needs| Policies::new(needs, subject, &self.buckets, standard)).transpose()?;
+        let caller = Caller { policies: policies.unwrap_or_default(), member, ..self.caller.clone() };
+        Ok(ReadCheck { settings: self.settings, caller, required })
+    }
+
+    /// Returns the user in the tenant of the target of `required`.
+    pub fn subject_in(&self, view: &NamespaceView<'_>, required: &[RequiredAccess]) -> Result<Subject, CoreError> {
         // The rows of one view do not change, so the cache need not expire.
-        let tenancy = self.tenancies.resolve(|| view, own, &required, Duration::ZERO)?;
-        let member = tenancy.as_ref().map_or(Ok(None), Tenancy::active_member)?;
-        let policies = policies(Subject { tenancy, ..self.subject.clone() })?;
-        Ok(ReadCheck { settings: self.settings, caller: Caller { policies, member, ..self.caller.clone() }, required })
+        let tenancy = self.tenancies.resolve(|| view, &self.subject, required, Duration::ZERO)?;
+        Ok(self.subject.clone().in_tenancy(tenancy)?)
     }
 }
 
 impl<L: Log> AccessService<L> {
+    /// Returns the current permissions of `actor`, with the errors of [`Self::admit`].
+    pub(super) async fn rights(&self, actor: Actor<'_>) -> Result<CallerRights, Error> {
+        let subject = self.admit(actor).await?;
+        Ok(self.rights_of(Caller::new(actor, Some(&subject), self.ranger_call(actor)), subject))
+    }
+
     /// Returns the rights of a caller whose policies no S3 gateway has evaluated.
     pub(super) async fn caller_rights(&self, context: &Context<'_>) -> Result<CallerRights, Error> {
-        let (subject, buckets) = self.policy_inputs(context.identity).await?;
-        let settings = self.shared.config.settings();
-        let tenancies = self.authorizer.tenancies.detached();
-        Ok(CallerRights { settings, caller: context.caller(), subject, buckets, tenancies })
+        match &context.subject {
+            Some(subject) => Ok(self.rights_of(context.caller(), subject.clone())),
+            None => self.rights(Actor::Call(context.call, context.identity)).await,
+        }
+    }
+
+    fn rights_of(&self, caller: Caller, subject: Subject) -> CallerRights {
+        let (buckets, tenancies) = (self.authorizer.buckets.clone(), self.authorizer.tenancies.detached());
+        CallerRights { settings: self.shared.config.settings(), caller, subject, buckets, tenancies }
     }
 
     pub(super) fn read_check(&self, context: &Context<'_>) -> ReadCheck {
@@ -112,15 +134,14 @@ impl<L: Log> AccessService<L> {
     pub(super) async fn read_checked<T: Send + 'static>(
         &self,
         context: &Context<'_>,
-        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
+        read: impl FnOnce(&NamespaceView<'_>, &Allowed<'_>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         let rows = self.shared.log.view();
         let directories = self.shared.directories.clone();
         let mut check = self.read_check(context);
         let checked_read = move || {
             let view = NamespaceView::cached(&rows, &directories);
-            let permissions = check.run(&view)?;
-            read(&view, permissions.as_ref())
+            read(&view, &check.run(&view)?)
         };
         Ok(self.short_reads.run(&*self.shared.env.clock, checked_read).await??)
     }
@@ -129,15 +150,10 @@ impl<L: Log> AccessService<L> {
     pub(super) async fn read_blocking_checked<T: Send + 'static>(
         &self,
         context: &Context<'_>,
-        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
+        read: impl FnOnce(&NamespaceView<'_>, &Allowed<'_>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         let mut check = self.read_check(context);
-        self.shared
-            .read_blocking(move |view| {
-                let permissions = check.run(view)?;
-                read(view, permissions.as_ref())
-            })
-            .await
+        self.shared.read_blocking(move |view| read(view, &check.run(view)?)).await
     }
 
     /// Checks all directories that a change affects, because its command examines only a limited number of them.

@@ -9,13 +9,15 @@ use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::read_check::{CallerRights, ReadCheck};
 use super::{AccessService, BucketService, Context, reply};
+use crate::core::access::policy::Change;
 use crate::core::command::{Caller, Command, RequiredAccess, RestoreCommand};
 use crate::core::restore::record;
 use crate::core::restore::request::Request;
 use crate::core::restore::{plan, rights::Rights};
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
-use crate::prepare::{convert, operations, policy};
+use crate::prepare::caller::Actor;
+use crate::prepare::convert;
 
 impl std::fmt::Debug for CallerRights {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -25,9 +27,7 @@ impl std::fmt::Debug for CallerRights {
 
 impl Rights for CallerRights {
     fn of(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError> {
-        let requires_allow = self.settings.enforces_acls(&self.caller);
-        let policies = |subject| policy::check_restored(op, subject, &self.buckets, requires_allow);
-        let ReadCheck { caller, required, .. } = self.check(view, operations::required_access(op)?, policies)?;
+        let ReadCheck { caller, required, .. } = self.check_as(view, op, Change::of(op)?.with_stored(op))?;
         Ok((caller, required))
     }
 }
@@ -42,10 +42,7 @@ impl<L: Log> AccessService<L> {
         if author.is_admin {
             return Ok(None);
         }
-        let mut rights = self.author_rights(author).await?;
-        rights.caller.always_checks_acls = always_checks_acls;
-        rights.caller.session_policy.clone_from(&author.session_policy);
-        Ok(Some(Arc::new(rights)))
+        Ok(Some(Arc::new(self.rights(Actor::Author { author, always_checks_acls }).await?)))
     }
 }
 

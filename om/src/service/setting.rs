@@ -224,6 +224,7 @@ impl<L: Log> BucketService<L> {
             // Gateways of the latest release read these two fields.
             has_level_two: true,
             takes_replicas: true,
+            checks_originals: true,
             trash_links: row.map(|row| row.trash_links).unwrap_or_default(),
         })))
     }

@@ -97,6 +97,10 @@ impl<L: Log> Shared<L> {
     /// rows.
     pub(super) async fn propose_unfenced(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
         let change = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
+        self.propose_request(context, change).await
+    }
+
+    pub(super) async fn propose_request(&self, context: &Context<'_>, change: CommandRequest) -> Result<Bytes, Error> {
         self.prefetch(context.call.peer.client, &change).await;
         self.log.propose(context.id(), change).await
     }

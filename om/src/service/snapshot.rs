@@ -127,10 +127,10 @@ impl<L: Log> BucketService<L> {
         let address = convert::address(request.bucket)?;
         let start = DirectoryId(request.start);
         self.access
-            .read_blocking_checked(context, move |view, permissions| {
+            .read_blocking_checked(context, move |view, allowed| {
                 let mut page = snapshottable::list(view, &address, start)?;
                 // As in HDFS, users see only their own directories.
-                if let Some(permissions) = permissions {
+                if let Some(permissions) = &allowed.permissions {
                     page.directories
                         .retain(|found| found.info.as_ref().is_some_and(|info| permissions.is_user(&info.owner)));
                 }
@@ -147,11 +147,11 @@ impl<L: Log> BucketService<L> {
         let address = convert::address(request.bucket.clone())?;
         let mut listing = self.access.read_check(context);
         self.access
-            .read_blocking_checked(context, move |view, permissions| {
+            .read_blocking_checked(context, move |view, allowed| {
                 // A diff shows the names that a listing of the bucket would.
                 listing.required.iter_mut().for_each(|required| required.right = Right::List);
                 listing.run(view)?;
-                Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, permissions)?)))
+                Ok(reply(Op::SnapshotDiff(diff::page(view, &address, &request, allowed.permissions.as_ref())?)))
             })
             .await
     }

@@ -6,9 +6,9 @@ use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::{Context, FileService, reply};
 use crate::core::NamespaceView;
+use crate::core::access::Allowed;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
-use crate::core::permissions::Permissions;
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::prepare::operations::Action;
@@ -55,12 +55,12 @@ impl<L: Log> FileService<L> {
             call_id: request.call,
         };
         self.access.check_whole_tree(context).await?;
-        self.shared.propose_change(context, Command::Rename(rename)).await
+        self.shared.propose_move(context, Command::Rename(rename)).await
     }
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
         let command = self.delete_command(context, request).await?;
-        self.shared.propose_change(context, command).await
+        self.shared.propose_move(context, command).await
     }
 
     /// Converts the request, after the checks of a whole tree that are too long for a command.
@@ -93,10 +93,14 @@ impl<L: Log> FileService<L> {
         let address = convert::address(request.bucket)?;
         let path = convert::path(request.path)?;
         self.shared.log.read_barrier().await?;
-        let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
+        let settings = self.shared.config.settings();
+        let read = move |view: &NamespaceView<'_>, allowed: &Allowed<'_>| {
             let mut info = stat::status(view, &address, path.as_ref())?;
-            if let Some(permissions) = permissions {
+            if let Some(permissions) = &allowed.permissions {
                 permissions.redact(view, path.as_ref().map_or(&[], |path| path.as_bytes()), &mut info)?;
+            }
+            if let Some(path) = &path {
+                allowed.caller.withhold(view, &settings, (&address, path, None), &mut info)?;
             }
             Ok(info)
         };

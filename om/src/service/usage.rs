@@ -36,8 +36,7 @@ impl Authorizer for CallerRights {
         // A listing without a delimiter covers all keys below the prefix, as the figures do.
         let listing = om::ListKeys { bucket: Some(bucket), prefix: prefix.to_vec().into(), ..Default::default() };
         let mut check = self.check_for(view, &om_request::Op::ListKeys(listing))?;
-        let permissions = check.run(view)?;
-        read(permissions.as_ref())
+        read(check.run(view)?.permissions.as_ref())
     }
 
     fn read_volume(&self, view: &NamespaceView<'_>, volume: &VolumeName) -> Result<(), CoreError> {

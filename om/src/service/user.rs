@@ -2,8 +2,6 @@
 //! others about themselves.
 
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::name::{BucketName, VolumeName};
@@ -13,18 +11,25 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::identity::check_identity_name;
 use super::{Context, UserService, reply};
+use crate::core::CoreError;
+use crate::core::access::Subject;
 use crate::core::command::{Address, Caller, Command, RequiredAccess, UserChange};
 use crate::core::identity::user;
 use crate::log::Log;
-use crate::prepare::accounts::Standing;
-use crate::prepare::policy::{BucketRulesCache, Probe, Subject, parse_action};
-use crate::prepare::principal::Principal;
+use crate::prepare::caller::Actor;
+use crate::prepare::explain::{Probe, parse_action};
 
 /// LIMIT: groups that a request to explain access can assert.
 const GROUPS_MAX: usize = 100;
 
 fn denied(text: String) -> Error {
     Error::new(ErrorCode::PermissionDenied, text)
+}
+
+/// Returns the tester's response for a user who may do nothing at all.
+fn user_refused(Error { message: detail, .. }: Error) -> Bytes {
+    let rule = om::AccessRule::UserRefused.into();
+    reply(Op::AccessExplanation(om::AccessExplanation { rule, detail, ..Default::default() }))
 }
 
 /// Returns whether `user` is the caller. Fails if it is not, unless the caller is an admin.
@@ -100,56 +105,36 @@ impl<L: Log> UserService<L> {
         groups =
             groups.into_iter().map(|group| super::check_external_name(group, "group")).collect::<Result<_, _>>()?;
         groups.extend(identity.asserted_groups.iter().filter(|_| is_self).cloned());
-        let Standing { groups, refusal } =
-            if user.is_empty() { Standing::default() } else { self.access.standing(&user, &groups).await? };
-        if let Some(Error { message, .. }) = refusal {
-            return Err(Error::invalid(format!("{message}, so every request is refused")));
-        }
-        let ranger = self.shared.ranger.call(|| self.shared.env.clock.now_ms(), address.or(identity.origin.address));
-        let is_admin = !user.is_empty() && self.shared.config.is_admin(&user);
         let is_for_admin = identity.admin;
-        let own_address = identity.origin.address;
-        let is_own_encrypted = identity.is_encrypted;
-        let settings = self.shared.config.settings();
-        let now_ms = self.shared.env.clock.now_ms();
-        let superuser_group = self.shared.config.superuser_group.clone();
-        let tenancies = self.access.authorizer.tenancies.detached();
+        let (own_address, is_own_encrypted) = (identity.origin.address, identity.is_encrypted);
+        let actor =
+            Actor::Tested { user: &user, groups: &groups, address: address.or(own_address), is_encrypted: true };
+        let rights = match self.access.rights(actor).await {
+            Err(error) if error.code == ErrorCode::PermissionDenied => return Ok(user_refused(error)),
+            rights => rights?,
+        };
         let explanation = self.shared.read_blocking(move |view| {
-            let principal = Arc::new(Principal::read(view, &user, groups)?);
-            let buckets = BucketRulesCache::default();
-            let volume = VolumeName::new(principal.volume())?;
+            let volume = VolumeName::new(rights.subject.principal.volume())?;
             let required = match action {
                 Action::ListAllMyBuckets | Action::CreateBucket | Action::DeleteBucket => {
                     RequiredAccess::to_pass(volume)
                 }
                 _ => RequiredAccess::to_reach(Address { volume, bucket: BucketName::new(bucket.as_str())? }),
             };
-            let tenancy = tenancies.resolve(|| view, (&principal, is_admin), &[required], Duration::ZERO)?;
+            let subject = match rights.subject_in(view, &[required]) {
+                Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
+                    return Ok(user_refused(error));
+                }
+                subject => subject?,
+            };
+            // The S3 gateway treats no federated user as an admin.
+            let is_admin = subject.is_admin && !is_federated_name(&user);
             let probe = |address: Option<IpAddr>, is_encrypted: bool| Probe {
                 view,
-                settings,
-                buckets: &buckets,
-                subject: Subject {
-                    principal: principal.clone(),
-                    tenancy: tenancy.clone(),
-                    // The S3 gateway treats no federated user as an admin.
-                    is_admin: is_admin && !is_federated_name(&user),
-                    session: None,
-                    is_session: false,
-                    is_delegated: false,
-                    address,
-                    is_encrypted,
-                    now_ms,
-                },
-                caller: Caller {
-                    user: user.clone(),
-                    groups: principal.groups.clone(),
-                    member: tenancy.as_ref().and_then(|tenancy| tenancy.principal.as_ref()?.member.clone()),
-                    admin: is_admin,
-                    ranger: ranger.clone(),
-                    superuser: !superuser_group.is_empty() && principal.groups.contains(&superuser_group),
-                    ..Caller::default()
-                },
+                settings: rights.settings,
+                buckets: &rights.buckets,
+                subject: Subject { is_admin, address, is_encrypted, ..subject.clone() },
+                caller: Caller { member: subject.member(), ..rights.caller.clone() },
                 action,
                 bucket: &bucket,
                 key: key.clone(),
@@ -166,9 +151,15 @@ impl<L: Log> UserService<L> {
             let mut explanation = probe(address, encrypted).explain()?;
             explanation.statements.retain(|statement| shows_bucket_policy || !statement.policy.is_empty());
             let address = address.map(|address| address.to_canonical().to_string()).unwrap_or_default();
-            Ok(om::AccessExplanation { address, encrypted, hides_bucket_policy: !shows_bucket_policy, ..explanation })
+            let hides_bucket_policy = !shows_bucket_policy;
+            Ok(reply(Op::AccessExplanation(om::AccessExplanation {
+                address,
+                encrypted,
+                hides_bucket_policy,
+                ..explanation
+            })))
         });
-        Ok(reply(Op::AccessExplanation(explanation.await?)))
+        explanation.await
     }
 }
 
@@ -212,6 +203,30 @@ mod tests {
             let get = Request::GetUser(om::GetUser { user: "bob".into() });
             assert_eq!(call(&fixture, caller, get).await.err(), expected, "{caller}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_tester_refuses_a_suspended_user_with_the_reason_of_her_requests() {
+        let fixture = setup(10, |config| config.os_groups = false);
+        let address = Some(om::BucketAddress { volume: "s3v".into(), bucket: "lake".into() });
+        let create = om::CreateBucket { address, owner: "ann".into(), create_volume: true, ..Default::default() };
+        let suspend = om::ChangeUser { user: "ann".into(), change: om::UserChange::SuspendUser.into() };
+        let key = om::GetSecret { user: "ann".into(), create: true, another: false };
+        for op in [Request::CreateBucket(create.clone()), Request::GetSecret(key), Request::ChangeUser(suspend)] {
+            call(&fixture, "root", op).await.unwrap();
+        }
+        let (action, bucket) = ("ListBucket".into(), "lake".into());
+        let test = om::ExplainAccess { user: "ann".into(), action, bucket, ..Default::default() };
+        let Ok(Op::AccessExplanation(verdict)) = call(&fixture, "root", Request::ExplainAccess(test)).await else {
+            panic!()
+        };
+        let list = Request::ListKeys(om::ListKeys { bucket: create.address, ..Default::default() });
+        let request = OmRequest { op: Some(list), ..OmRequest::default() };
+        let refusal = fixture.call_as(client(7, "ann"), fixture.sequence(), "ann", request).await.unwrap_err();
+        assert_eq!(
+            (verdict.allowed, verdict.rule(), verdict.detail),
+            (false, AccessRule::UserRefused, refusal.message)
+        );
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ use ozone_proto::scm::v1::WriteTolerance;
 use super::prefetch::dry_run_stamp;
 use super::stopped_jobs::{FailedLogs, JobId};
 use super::{Context, WorkService, reply};
-use crate::core::command::{Address, Command, RewriteWork, WorkCommand};
+use crate::core::command::{Address, Command, CommandRequest, RewriteWork, WorkCommand};
 use crate::core::work::held::Holds;
 use crate::core::work::progress::{self, Time};
 use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
@@ -354,7 +354,8 @@ impl<L: Log> WorkService<L> {
             let grants = Vec::new();
             let commit = WorkCommand::Rewrite(RewriteWork { holder, id, generation, replication, blocks, grants });
             let uncached = NamespaceView::uncached(view);
-            check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), Command::Work(commit).into())?;
+            let request = CommandRequest::of_cluster(Command::Work(commit));
+            check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), request)?;
             Ok(details)
         });
         let details = read.await?;

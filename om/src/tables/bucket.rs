@@ -188,7 +188,7 @@ pub struct BucketRow {
     /// The bucket's role, if it has a row in the table [`site`](super::site).
     #[prost(message, optional, tag = "43")]
     pub site: Option<ozone_proto::om::v1::SiteRole>,
-    /// The links through which entries were last moved to the bucket's trash, as `VOLUME/BUCKET`, the oldest first.
+    /// The links through which entries were last moved to the trash before layout version 5, as `VOLUME/BUCKET`, the oldest first.
     #[prost(string, repeated, tag = "44")]
     pub trash_links: Vec<String>,
     /// Whether the bucket has no files that predate layout version 4, or the search for the fragmented ones has begun.
@@ -210,9 +210,6 @@ pub struct BucketRow {
     /// The Ranger service whose policies apply.
     #[prost(message, optional, tag = "50")]
     pub ranger: Option<ozone_proto::om::v1::RangerBinding>,
-    /// Whether no name in the bucket's trash, or in a snapshot of it, can have the suffix that release 0.2.0 appended.
-    #[prost(bool, tag = "51")]
-    pub has_only_time_suffixes: bool,
 }
 
 impl BucketRow {

@@ -23,7 +23,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–59 in use.
+/// A key or directory. Tags 1–29, 32 and 40–61 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -185,6 +185,9 @@ pub struct KeyRow {
     /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory above.
     #[prost(fixed32, optional, tag = "60")]
     pub copied_key_crc32c: Option<u32>,
+    /// If the entry was moved to a trash, the path that it had before. See `core::directories::original`.
+    #[prost(bytes = "bytes", tag = "61")]
+    pub original_path: Bytes,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–9 in use.

@@ -23,7 +23,7 @@ const SMALL_CLASSES: usize = 7;
 /// A key is small if it has fewer bytes than this.
 pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
 
-/// The usage of a bucket, directory or key prefix. Tags 1–40 in use.
+/// The usage of a bucket, directory or key prefix. Tags 1–41 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -149,6 +149,10 @@ pub struct UsageRow {
     /// [shared](super::shared).
     #[prost(uint64, tag = "40")]
     pub shared_bytes: u64,
+    /// Sequence number of the last command that moved an entry to a place below the directory; 0 = none since layout
+    /// version 5.
+    #[prost(uint64, tag = "41")]
+    pub last_arrival: u64,
 }
 
 impl UsageRow {

@@ -19,7 +19,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::site::PAIR_USER;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
+use ozone_iam::{Action, Caller, Evaluator, Place, Policy, Query, Reason, Scope, Statements, Verdict};
 use ozone_s3::upload::UploadSettings;
 
 use super::backend::Backend;
@@ -72,11 +72,15 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The error does not name the deciding rule, which could reveal that an object exists or how it is tagged.
+/// Returns the error for an action that no rule allows.
 pub(super) fn access_denied(request: &Request, action: Action) -> S3Error {
+    refusal(request, action, "no rule allows it")
+}
+
+fn refusal(request: &Request, action: Action, reason: &str) -> S3Error {
     let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
-    tracing::debug!(user, %action, request_id = &*request.id, "request denied");
-    let text = format!("Access Denied: no rule allows {action} for user `{user}`, or a policy denies it");
+    tracing::debug!(user, %action, reason, request_id = &*request.id, "request denied");
+    let text = format!("Access Denied: user `{user}` may not perform {action}: {reason}");
     Error::new(ErrorCode::PermissionDenied, text).into()
 }
 
@@ -87,8 +91,16 @@ fn admit(request: &Request, bucket: &Bucket, action: Action, verdict: Verdict) -
         Verdict::Undecided if bucket.has_native_acls && !request.identity.user().is_empty() => {
             Ok(Admission::ByNativeAcls)
         }
-        _ => Err(access_denied(request, action)),
+        // The reason could reveal that the object exists, or how it is tagged.
+        _ if depends_on_object(request, bucket, action) => {
+            Err(refusal(request, action, "no rule allows it, or a policy denies it"))
+        }
+        _ => Err(refused_by(request, action, verdict)),
     }
+}
+
+fn refused_by(request: &Request, action: Action, verdict: Verdict) -> S3Error {
+    verdict.refusal().map_or_else(|| access_denied(request, action), |reason| refusal(request, action, reason))
 }
 
 /// Returns the requester's rules for `action`. `bucket` is `None` if the action does not concern an existing bucket.
@@ -161,6 +173,13 @@ impl<B: Backend> AccessService<B> {
         if is_writers && (is_copied || bucket.is_some_and(is_for_clients)) {
             evaluator.scope.bucket = evaluator.scope.bucket.map(|rules| ozone_iam::Bucket { policy: None, ..rules });
         }
+        // During a rolling upgrade from release 0.3.0, nobody may know from where an entry in the trash has come.
+        if bucket.is_some_and(|bucket| !bucket.om_checks_originals)
+            && key.is_some_and(|key| Place::parse(key, evaluator.scope.has_directories).trash().is_some())
+            && !evaluator.is_uniform_below(action, b"", Statements::All, &context)
+        {
+            return Verdict::Denied(Reason::BucketPolicy);
+        }
         match evaluator.decide(action, query, &context) {
             Verdict::Undecided | Verdict::Unmatched if is_writers => Verdict::Allowed,
             verdict => verdict,
@@ -200,7 +219,7 @@ impl<B: Backend> AccessService<B> {
             evaluated = self.evaluate(request, Some(bucket), Action::GetObjectVersion, Subject::key(key));
         }
         match evaluated {
-            Verdict::Denied(_) => Err(access_denied(request, Action::GetObjectVersion)),
+            Verdict::Denied(_) => Err(refused_by(request, Action::GetObjectVersion, evaluated)),
             _ => Ok(()),
         }
     }
@@ -462,10 +481,10 @@ impl<B: Backend> AccessService<B> {
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
     pub(super) fn authorize_without_bucket(&self, request: &Request, action: Action) -> S3Result<()> {
-        if self.evaluate(request, None, action, Subject::default()) != Verdict::Allowed {
-            return Err(access_denied(request, action));
+        match self.evaluate(request, None, action, Subject::default()) {
+            Verdict::Allowed => Ok(()),
+            verdict => Err(refused_by(request, action, verdict)),
         }
-        Ok(())
     }
 
     /// Authorizes a request before its operation runs, and sets `request.admission`.

@@ -231,7 +231,7 @@ impl<B: Backend> BucketService<B> {
 
     /// Deletes an empty bucket.
     pub(super) async fn delete_bucket(&self, request: Request) -> S3Result<Response> {
-        let ctx = self.shared.ctx_with_session(&request);
+        let ctx = self.shared.ctx(&request);
         let address = request.bucket_address()?;
         let delete = om::DeleteBucket { address: Some(address.clone()) };
         self.shared.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());

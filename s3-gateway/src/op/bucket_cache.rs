@@ -50,8 +50,8 @@ pub(crate) struct Bucket {
     pub site_writer: String,
     /// The user for whom the access log is written, if the bucket has one.
     pub log_author: Option<om::Author>,
-    /// The links through which entries were moved to the bucket's trash.
-    trash_links: Vec<String>,
+    /// Whether the OM applies policies to the original paths of entries in the trash.
+    pub om_checks_originals: bool,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -78,7 +78,6 @@ impl Bucket {
             has_directories: self.layout != "OBJECT_STORE",
             joins_names: volume == self.tenant || volume == addressed_volume && joins_names,
             has_versions: self.versioning() != om::Versioning::Off,
-            trash_links: &self.trash_links,
         }
     }
 
@@ -259,7 +258,7 @@ fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Resu
         has_public_native_acl: found.has_public_native_acl,
         site_writer: found.site_writer,
         log_author: found.log_author,
-        trash_links: found.trash_links,
+        om_checks_originals: found.checks_originals,
         settings,
     })
 }

@@ -188,18 +188,10 @@ impl Request {
         }
     }
 
-    /// Adds the groups of the caller's session to `ctx`. Ranger, native ACLs and modes need them in every call.
-    fn add_session_groups(&self, ctx: CallContext) -> CallContext {
-        match self.identity.session().map(|session| &session.claims.groups[..]) {
-            None | Some([]) => ctx,
-            Some(groups) => ctx.with_session(groups, None),
-        }
-    }
-
-    /// Adds the policy of the caller's session to `ctx`, if the caller has one.
-    fn add_session_policy(&self, ctx: CallContext) -> CallContext {
+    /// Adds the groups and the policy of the caller's session to `ctx`. The OM's own checks need them in every call.
+    fn add_session(&self, ctx: CallContext) -> CallContext {
         let Some(claims) = self.identity.session().map(|session| &session.claims) else { return ctx };
-        ctx.with_session(&[], Some(&*claims.policy).filter(|policy| !policy.is_empty()))
+        ctx.with_session(&claims.groups, Some(&*claims.policy).filter(|policy| !policy.is_empty()))
     }
 
     /// Returns the context for calls to the cluster on the caller's behalf, with a deadline of `timeout` from now.
@@ -207,7 +199,7 @@ impl Request {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
         let ctx = CallContext::new(self.id.clone(), user, timeout).with_protocol(Protocol::S3, self.peer.secure);
-        let ctx = self.add_session_groups(ctx);
+        let ctx = self.add_session(ctx);
         let ctx = if self.extras.is_other_site { ctx.with_other_site() } else { ctx };
         let ctx = if self.extras.is_site_worker { ctx.with_site_worker() } else { ctx };
         let ctx = if self.extras.cleans_table { ctx.with_table_cleanup() } else { ctx };

@@ -104,7 +104,7 @@ impl<B: Backend> Shared<B> {
         document: Option<Bytes>,
     ) -> S3Result<()> {
         let put = om::PutSetting { address: Some(request.bucket_address()?), kind: kind as i32, document };
-        let outcome = self.client.put_setting(&self.ctx_with_session(request), put).await;
+        let outcome = self.client.put_setting(&self.ctx(request), put).await;
         // Invalidate the cache even on an error, because the change may have been applied and only the response lost.
         self.bucket_cache.invalidate(request.volume(), request.bucket()?.as_str());
         outcome?;

@@ -33,11 +33,6 @@ impl<B: Backend> Shared<B> {
         request.call_context(admission, self.timeout()).with_origin(request.peer.client, self.request_ids.gateway_id())
     }
 
-    /// Like [`Self::ctx`], with the caller's session policy. The OM needs that to tell whose a bucket's rules are.
-    pub(super) fn ctx_with_session(&self, request: &Request) -> CallContext {
-        request.add_session_policy(self.ctx(request))
-    }
-
     /// Returns a reference to the request's target object.
     pub(super) fn target_object(&self, request: &Request) -> S3Result<ObjectRef> {
         let bucket = request.bucket()?.as_str().to_owned();

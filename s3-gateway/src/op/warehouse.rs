@@ -140,7 +140,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
             CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.shared.timeout())
                 .with_protocol(Protocol::Native, request.peer.secure)
                 .with_origin(request.peer.client, self.gateway.shared.request_ids.gateway_id());
-        let ctx = request.add_session_policy(request.add_session_groups(ctx)).with_table_cleanup();
+        let ctx = request.add_session(ctx).with_table_cleanup();
         let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
         Ok((
             ctx,

@@ -34,8 +34,7 @@ rows! {
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
         lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links
-        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger
-        has_only_time_suffixes;
+        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
@@ -44,7 +43,8 @@ rows! {
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
-        access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c
+        access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c;
+        text original_path
     }
     time_range::TimeRange { from_ms until_ms }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
@@ -150,7 +150,7 @@ rows! {
         events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
         empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
         under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib children snapshot_bytes
-        admin_quota_bytes admin_quota_names hidden_versions hidden_bytes shared_bytes
+        admin_quota_bytes admin_quota_names hidden_versions hidden_bytes shared_bytes last_arrival
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     pinned::Window { from through }

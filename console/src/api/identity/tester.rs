@@ -72,9 +72,11 @@ struct AccessVerdict {
     /// The deciding rule: `ADMIN`, `TENANT_ADMIN`, `OWNER`, `ACCOUNT` (a user without policies may list and create
     /// buckets), `IDENTITY_POLICY`, `BUCKET_POLICY`, `S3_ACL`, `PUBLIC_BLOCK`, `VOLUME_ACL`, `NATIVE_ACL`, `MODE`,
     /// `SUPERUSER`, `RANGER`, `NO_ALLOW` (the user has policies, and none allows it), `DEFAULT_DENY`, `MISSING_KEY` (and
-    /// the user may not list the bucket) or `UNDISCLOSED` (the cause would reveal whether the object exists).
+    /// the user may not list the bucket), `USER_REFUSED` (the user is suspended, or has no usable account), `NOT_PUBLIC`
+    /// (an anonymous request for a snapshot or the trash) or `UNDISCLOSED` (the cause would reveal whether the object
+    /// exists).
     rule: String,
-    /// The error of the native ACL or the mode that denies the request.
+    /// The OM's error, if something other than a policy denies the request.
     detail: Option<String>,
     /// The statements whose principal, action, resource and conditions all match.
     statements: Vec<AccessStatement>,

@@ -191,6 +191,9 @@ struct ObjectDetails {
     kms_key: Option<String>,
     retention: Option<ObjectRetention>,
     has_legal_hold: bool,
+    /// The parts that are left out because policies do not let the user read them: `tags`, `retention`, `legal hold`
+    /// and `ACL`.
+    withheld: Vec<String>,
     /// Null if the object has no preview.
     preview: Option<ObjectPreview>,
 }
@@ -228,6 +231,7 @@ async fn get_object(
         kms_key: meta.encryption.filter(|_| encryption == Some(ObjectEncryption::SseKms)).map(|stored| stored.key),
         retention: (lock.mode != 0).then(|| ObjectRetention { mode: mode.to_owned(), until: Time(lock.until_ms) }),
         has_legal_hold: lock.held == Some(true),
+        withheld: info.withheld,
         preview,
     }))
 }

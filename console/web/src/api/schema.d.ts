@@ -1127,6 +1127,7 @@ export interface components {
         [key: string]: string;
       };
       versionId?: string | null;
+      withheld: string[];
     };
     ObjectEncryption: "sse-s3" | "sse-kms" | "sse-c";
     ObjectEntry: {

@@ -53,14 +53,13 @@ class OtherNames(Topic):
 
     def may_original(self, user: User, key: str, current: str) -> bool:
         """Returns whether the rules for a file's own key let a user read it under another name."""
-        trashed = re.fullmatch(r"(?:\.Trash/([^/]+)|user/([^/]+)/\.Trash)/[^/]+/(.*)", current)
+        trashed = re.fullmatch(r"(?:\.Trash/([^/]+)|user/([^/]+)/\.Trash)/.*", current)
         if not trashed:
             return self.may(user, "GetObject", key)
-        typed = trashed[3].removeprefix(".reserved/volumes/").removeprefix(f"s3v/{self.bucket.name}/")
-        is_denied = self.is_denied(user, "GetObject", key)
         if user.name in (trashed[1], trashed[2]):
-            return not (is_denied and typed.removeprefix(f"s3v/{self.link['bucket']}/").startswith(key))
-        return not is_denied and self.may(user, "GetObject", typed)
+            return not self.is_denied(user, "GetObject", key)
+        sees_past = user is self.owner or all(self.may(user, "GetObjectVersion", it) for it in (key, current))
+        return sees_past and self.may(user, "GetObject", key)
 
     def read(self, user: User, protocol: str, path: str, keys: list[str]) -> None:
         data = self.testbed.send(self.request(protocol, user, "read", path))

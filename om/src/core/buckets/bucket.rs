@@ -77,7 +77,6 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         has_statistics: true,
         is_surveyed: true,
         is_searched_for_fragments: true,
-        has_only_time_suffixes: true,
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),

@@ -148,7 +148,7 @@ fn check_local_change(tx: &Tx<'_>, pair: &ClusterRow, defined: Defined) -> Resul
     };
     let address = match defined {
         Defined::Volume(volume) if is_shared_volume(&volume)?.is_some() => return refuse(format!("volume `{volume}`")),
-        Defined::Volume(_) => return Ok(()),
+        Defined::Cluster | Defined::Volume(_) => return Ok(()),
         Defined::Bucket(address) => address,
         Defined::BucketOrSource(address) => link::follow(tx.view, &address)?.0.unwrap_or(address),
     };
@@ -158,10 +158,10 @@ fn check_local_change(tx: &Tx<'_>, pair: &ClusterRow, defined: Defined) -> Resul
     if follows && !pair.excludes(&path) { refuse(format!("bucket `{address}`")) } else { Ok(()) }
 }
 
-/// Has the next pass start at once, because this command has changed a definition, which may be that of `defined`.
-pub(crate) fn note_change(tx: &mut Tx<'_>, defined: Option<Defined>) -> Result<(), CoreError> {
+/// Has the next pass start at once, because this command has changed `defined`.
+pub(crate) fn note_change(tx: &mut Tx<'_>, defined: Defined) -> Result<(), CoreError> {
     if let Some(pair) = ClusterRow::get(tx.view)?.filter(|_| !tx.batch.is_empty()) {
-        defined.map_or(Ok(()), |defined| check_local_change(tx, &pair, defined))?;
+        check_local_change(tx, &pair, defined)?;
         ClusterRow { changed: tx.stamp.sequence, ..pair }.put(&mut tx.batch);
     }
     Ok(())

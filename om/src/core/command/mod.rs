@@ -9,8 +9,7 @@ mod grant;
 mod identity;
 mod key;
 mod multipart;
-mod policies;
-mod reserved_space;
+mod properties;
 
 use bytes::Bytes;
 use ozone_common::Error;
@@ -22,15 +21,14 @@ pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 pub use self::bucket::{Address, BucketChange, CreateBucket, InlinePolicy, Quota, VolumeChange};
 pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
-pub(crate) use self::identity::Defined;
-pub use self::identity::{Caller, IdentityChange, Member, Origin, TenantChange};
+pub use self::identity::{IdentityChange, TenantChange};
 pub use self::key::{
     CommitKey, Conditions, Data, DeleteKey, Intent, KeyAndVersion, LockChange, MetaChange, NewObject, ObjectMetadata,
     RewriteKey, RewriteWork, SetMeta,
 };
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
-pub use self::policies::Policies;
-pub(crate) use self::policies::PolicyCheck;
+pub(crate) use self::properties::{Defined, Space, Writes};
+pub use super::access::{Caller, Member, Operation, Origin, Policies, RangerCall, RequiredAccess};
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::files::concat::ConcatFiles;
@@ -42,8 +40,7 @@ pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
 pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
-pub use super::permissions::{Operation, RequiredAccess};
-pub use super::ranger::{RangerCall, RangerCommand};
+pub use super::ranger::RangerCommand;
 pub use super::restore::RestoreCommand;
 pub use super::site::SiteCommand;
 pub use super::snapshots::schedule::ScheduleOf;
@@ -503,9 +500,16 @@ pub struct CommandRequest {
     pub command: Command,
 }
 
-/// Wraps a command that the OM issues itself, which runs with admin privileges.
+impl CommandRequest {
+    /// Wraps a command that the OM issues itself, which no rule restricts.
+    pub fn of_cluster(command: Command) -> Self {
+        Self { caller: Caller::cluster(), acl_checks: Vec::new(), command }
+    }
+}
+
+#[cfg(any(test, feature = "test-util"))]
 impl From<Command> for CommandRequest {
     fn from(command: Command) -> Self {
-        Self { caller: Caller { admin: true, ..Caller::default() }, acl_checks: Vec::new(), command }
+        Self::of_cluster(command)
     }
 }

@@ -6,7 +6,7 @@
 //!   also gets the default ACL itself.
 //!
 //! A request without a mode, such as any request over S3, acts like a process with the umask 022. In a bucket with
-//! POSIX permissions, its entry stores no mode unless it inherits a default ACL (see [`crate::core::permissions`]).
+//! POSIX permissions, its entry stores no mode unless it inherits a default ACL (see [`crate::core::access`]).
 
 use std::sync::Arc;
 

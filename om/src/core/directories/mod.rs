@@ -7,6 +7,7 @@ pub(super) mod children;
 pub(crate) mod entries;
 pub(super) mod inherit;
 pub(crate) mod inodes;
+pub(crate) mod original;
 pub(crate) mod path;
 pub(crate) mod stat;
 pub(super) mod times;
@@ -15,6 +16,8 @@ pub(crate) mod tree;
 
 #[cfg(test)]
 mod metadata_test;
+#[cfg(test)]
+mod original_test;
 #[cfg(test)]
 mod properties_test;
 #[cfg(test)]

@@ -254,7 +254,7 @@ impl Tx<'_> {
             let name = child_row_name(parent, part, true);
             let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
             let mut row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request))? };
-            if bucket.posix_permissions && trash::contains(key.as_bytes()) {
+            if bucket.posix_permissions && trash::is_shared(key.as_bytes()) {
                 trash::protect_new_directory(bucket, key, &ancestors, &mut row);
             }
             let location = EntryLocation { name, ancestors };

@@ -14,19 +14,17 @@ use std::sync::Arc;
 
 use ozone_common::id::BucketId;
 use ozone_common::limits::KEY_LENGTH_MAX;
-pub(crate) use ozone_common::name::split_trash as split;
 use ozone_common::name::{BucketName, KeyName, PURGED_HOME, VolumeName, trash_home};
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::GroupTime;
-use ozone_iam::SUFFIX_DIGITS;
+use ozone_iam::TrashPath;
 use ozone_kvstore::{Direction, Read};
 
 use super::inherit::{self, NewAttributes, NewEntry};
 use super::path::{Directory, Entry};
-use super::stat;
-use super::tree::find_file_or_directory;
-use crate::core::buckets::link;
+use super::tree::{Arrival, find_file_or_directory};
+use super::{original, stat};
 use crate::core::buckets::quota::is_nearly_full;
 use crate::core::command::{Address, Caller, Command, Rename};
 use crate::core::identity::acl::owner_of;
@@ -39,23 +37,16 @@ use crate::tables::key::KeyRow;
 
 const TRASH: &str = ".Trash";
 pub(crate) const CURRENT: &str = "Current";
-/// LIMIT: names of links that a bucket records for its trash. A further one replaces the oldest.
-const LINKS_MAX: usize = 64;
+/// The digits that O3 and Hadoop append to a name that already exists in the trash: a time in milliseconds.
+const SUFFIX_DIGITS: usize = 13;
 /// LIMIT: suffixes that one move to the trash tries.
 const SUFFIXES_MAX: usize = 1000;
 /// How long a purged table is kept if the cluster has no trash interval.
 const PURGED_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
-pub(crate) fn contains(path: &[u8]) -> bool {
-    path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
-}
-
-/// Returns `.Trash` or `user/USER/.Trash`, if `path` is that directory or is inside it.
-pub(crate) fn root_of(path: &[u8]) -> Option<&[u8]> {
-    let mut parts = path.split(|byte| *byte == b'/');
-    let start = if path.starts_with(b"user/") { parts.by_ref().take(2).map(|part| part.len() + 1).sum() } else { 0 };
-    (parts.next()? == TRASH.as_bytes()).then(|| &path[..start + TRASH.len()])
+/// Returns whether `path` is the bucket's `.Trash` or is inside it. Deletes of such paths are permanent.
+pub(crate) fn is_shared(path: &[u8]) -> bool {
+    TrashPath::parse(path).is_some_and(|trash| trash.is_shared())
 }
 
 /// Checks that an entry stays protected if it moves to `path` below `ancestors`, and that is in a trash.
@@ -65,14 +56,15 @@ pub(crate) fn check_destination(
     path: &KeyName,
     ancestors: &[Arc<Directory>],
 ) -> Result<(), Error> {
-    let Some(((user, original), home)) = split(path.as_bytes()).zip(ancestors.get(1)) else { return Ok(()) };
+    let Some((trash, home)) = TrashPath::parse(path.as_bytes()).zip(ancestors.get(1)) else { return Ok(()) };
+    let Some((user, original)) = trash.user.zip(trash.typed) else { return Ok(()) };
     if original.strip_prefix(b".reserved/raw/").unwrap_or(original).starts_with(b".reserved/.inodes/") {
-        let text = "cannot move an inode path to the trash, where policies need the original path; use that path";
+        let text = "cannot move an inode path to the trash, where it would not show its original path; use that path";
         return Err(Error::new(ErrorCode::InvalidPath, text));
     }
     // Any user can create a directory in `.Trash`, with any name and mode.
     let user = String::from_utf8_lossy(user);
-    let is_callers = contains(path.as_bytes()) && user == home_name(&tx.caller);
+    let is_callers = trash.is_shared() && user == home_name(&tx.caller);
     let owner = owner_of(&home.row, bucket);
     if bucket.posix_permissions
         && is_callers
@@ -83,31 +75,6 @@ pub(crate) fn check_destination(
         return Err(Error::new(ErrorCode::PermissionDenied, text));
     }
     Ok(())
-}
-
-/// Records the link, if any, through which a client moves an entry to `path` in a trash. Hadoop's clients make the link's
-/// name a part of that path, and policies must tell it from two directories even after the link is deleted.
-pub(crate) fn record_link(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Result<(), CoreError> {
-    if split(path.as_bytes()).is_none() {
-        return Ok(());
-    }
-    let (Some(_), source) = link::follow(tx.view, address)? else { return Ok(()) };
-    let mut bucket = tx.latest_bucket(BucketId(source.id))?.unwrap_or(source);
-    let name = format!("{}/{}", address.volume, address.bucket);
-    if bucket.trash_links.contains(&name) {
-        return Ok(());
-    }
-    bucket.trash_links.push(name);
-    bucket.trash_links.drain(..bucket.trash_links.len().saturating_sub(LINKS_MAX));
-    tx.put_bucket(&bucket)
-}
-
-/// Returns whether a bucket can show entries that an OM has moved to its trash so far, or that another site's OM moves.
-pub(crate) fn may_have_entries(view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<bool, CoreError> {
-    Ok(bucket.layout() == Layout::FileSystemOptimized
-        && (bucket.last_snapshot != 0
-            || bucket.site.is_some_and(|role| role.receives())
-            || is_directory(view, bucket, &KeyName::new(TRASH)?)?))
 }
 
 fn home_name(caller: &Caller) -> String {
@@ -129,7 +96,9 @@ pub(crate) fn protect_new_directory(
     ancestors: &[Arc<Directory>],
     row: &mut KeyRow,
 ) {
-    if ancestors.is_empty() || split(path.as_bytes()).is_some_and(|(home, _)| home == PURGED_HOME.as_bytes()) {
+    let is_purged = TrashPath::parse(path.as_bytes())
+        .is_some_and(|trash| trash.typed.is_some() && trash.user == Some(PURGED_HOME.as_bytes()));
+    if ancestors.is_empty() || is_purged {
         row.owner.clear();
     }
     let mode = match ancestors.len() {
@@ -153,14 +122,17 @@ pub(crate) fn move_to_trash(
     let mut target = [&own_trash, directory.as_bytes(), b"/"].concat();
     let mut parts = path.split(|byte| *byte == b'/').peekable();
     let mut is_unique = false;
+    let checkpoint_length = target.len();
     while let Some(part) = parts.next() {
         target.extend_from_slice(part);
         // Append a suffix to the first component that conflicts: either the last component already exists, or an
-        // earlier one is a file.
+        // earlier one is a file or was deleted from another place.
         if !is_unique {
             let existing = find_file_or_directory(tx.view, bucket, &target, None)?;
             is_unique = match existing {
-                Some(existing) if parts.peek().is_some() && existing.row.is_subdirectory() => false,
+                Some(existing) if parts.peek().is_some() && is_parent(&existing.row, &target[checkpoint_length..]) => {
+                    false
+                }
                 Some(_) => {
                     target = with_unused_suffix(tx, bucket, &target)?;
                     true
@@ -184,11 +156,17 @@ pub(crate) fn move_to_trash(
     if existing.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }
-    tx.move_entry(BucketId(bucket.id), source, location, 0)?;
+    let original_path = original::record(tx, bucket, source, &location.ancestors)?;
+    tx.move_entry(BucketId(bucket.id), source, location, Arrival { renamed_by: 0, original_path })?;
     Ok(target)
 }
 
-/// Appends a time in milliseconds to `path`, as Hadoop does, so that policies can tell the suffix from the name.
+/// Returns whether an entry in the trash can take the entries that are deleted from the directory at `path`.
+fn is_parent(row: &KeyRow, path: &[u8]) -> bool {
+    row.is_subdirectory() && row.original_path.strip_suffix(b"/").is_none_or(|original| original == path)
+}
+
+/// Appends a time in milliseconds to `path`, as Hadoop does.
 fn with_unused_suffix(tx: &Tx<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Vec<u8>, CoreError> {
     // Commands can share a time, or have an earlier one than their predecessors.
     for ms in (tx.stamp.now_ms..).take(SUFFIXES_MAX) {
@@ -425,20 +403,6 @@ mod tests {
         assert_eq!(parse_checkpoint_name(b"261217123045"), Some(1_797_510_645_000));
         for other in [&b"Current"[..], b"261217", b"261399111045", b"26121711104x"] {
             assert_eq!(parse_checkpoint_name(other), None);
-        }
-    }
-
-    #[test]
-    fn splits_both_trash_layouts_into_user_and_original_path() {
-        for (path, old) in [
-            (".Trash/al/Current/a/b", Some("a/b")),
-            ("user/al/.Trash/Current/a/b", Some("a/b")),
-            ("user/al/.Trash/261217123045/", Some("")),
-            ("user/al/.Trash/", None),
-            ("user/al/work/Current/a", None),
-            ("users/al/.Trash/Current/a", None),
-        ] {
-            assert_eq!(split(path.as_bytes()), old.map(|old| (&b"al"[..], old.as_bytes())), "{path}");
         }
     }
 }

@@ -2,9 +2,11 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::TrashPath;
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -12,20 +14,21 @@ use super::inherit::NewEntry;
 use super::path::{
     Entry, EntryLocation, Path, child_row_name, find, innermost, require_ancestors, resolve_directories,
 };
-use super::{times, trash};
+use super::{original, times, trash};
+use crate::core::access::Destination;
 use crate::core::buckets::admin_quota::QuotaRights;
 use crate::core::buckets::link;
 use crate::core::buckets::quota::is_nearly_full;
 use crate::core::command::{Address, NewAttributes, Rename};
 use crate::core::keys::condition::key_not_found;
 use crate::core::maintenance::purge::next_rows;
-use crate::core::permissions::Destination;
 use crate::core::snapshots::history::{AsOf, Removal, row_at};
 use crate::core::snapshots::snapshot::{check_name, check_writable};
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::core::versions::version;
 use crate::core::{CoreError, Hint, NamespaceView};
+use crate::migrate;
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::event::EventType;
@@ -193,14 +196,27 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
         remove_rename_target(tx, id, to, &existing, is_directory)?;
     }
     trash::check_destination(tx, &bucket, to, &ancestors)?;
-    if trash::contains(to.as_bytes()) {
+    let in_trash = TrashPath::parse(to.as_bytes());
+    if in_trash.is_some() {
         tx.require_no_snapshots(id, &source.row)?;
     }
+    let original_path = original::record(tx, &bucket, &source, &ancestors)?;
     tx.check_contents((address, &bucket, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
-    tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, *call_id)?;
-    trash::record_link(tx, address, to)?;
+    let lacks_record = original_path.is_empty() && in_trash.is_some_and(|trash| trash.is_deleted_entry());
+    let arrival = Arrival { renamed_by: *call_id, original_path };
+    tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, arrival)?;
+    if lacks_record {
+        migrate::note_trash_link(tx, address)?;
+    }
     Ok(empty_response())
+}
+
+/// What a moved row records about its move. The fields are those of [`KeyRow`].
+#[derive(Default)]
+pub(crate) struct Arrival {
+    pub renamed_by: u64,
+    pub original_path: Bytes,
 }
 
 impl Tx<'_> {
@@ -210,7 +226,7 @@ impl Tx<'_> {
         id: BucketId,
         source: &Entry,
         to: EntryLocation,
-        renamed_by: u64,
+        Arrival { renamed_by, original_path }: Arrival,
     ) -> Result<(), CoreError> {
         let is_directory = source.row.is_subdirectory();
         // As in HDFS, the new parent is at least as new as the entry, even if the entry's time was set to the future.
@@ -230,6 +246,7 @@ impl Tx<'_> {
         let row = KeyRow {
             since: self.stamp.sequence,
             renamed_by,
+            original_path,
             // Under its new name, the key is not the copy of anything.
             foreign_id: String::new(),
             ..self.supersede(id, &source.location.name, &source.row)?
@@ -242,6 +259,11 @@ impl Tx<'_> {
         self.move_lease(id, row.lease, &to.name)?;
         self.count_entry(id, &to, &row, Sign::Add)?;
         self.update_usage(id, &to.ancestors, |usage| usage.add(&contents))?;
+        if migrate::records_moves(self.stamp.layout) {
+            for directory in &to.ancestors {
+                self.usage(id, directory.id)?.last_arrival = self.stamp.sequence;
+            }
+        }
         self.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)
     }
 }
@@ -303,7 +325,7 @@ pub(crate) fn delete(
         tx.enqueue_deleted_event(&bucket, path, &deleted, false)?;
         return Ok(response);
     }
-    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::contains(path.as_bytes());
+    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::is_shared(path.as_bytes());
     let to_trash = to_trash && !(tx.caller.cleans_table && is_nearly_full(tx.view, address.volume.as_str(), &bucket)?);
     tx.require_no_snapshots(id, &entry.row)?;
     if let Some(directory) = entry.row.directory_id() {
@@ -341,12 +363,12 @@ pub(crate) fn put_directory_marker(
     existing: Option<KeyRow>,
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
-    let KeyRow { directory, owner, acl, attributes, .. } = match &existing {
+    let KeyRow { directory, owner, acl, attributes, original_path, .. } = match &existing {
         None => tx.new_directory(bucket, &location.ancestors, None)?,
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);
-    let row = KeyRow { directory, owner, acl, attributes, ..marker };
+    let row = KeyRow { directory, owner, acl, attributes, original_path, ..marker };
     match &existing {
         None => tx.create_entry(id, location, &row)?,
         Some(before) => {

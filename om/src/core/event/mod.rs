@@ -19,7 +19,6 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_proto::om::v1 as om;
 
-use super::directories::trash;
 use super::queries::walk::Walk;
 use super::transaction::Tx;
 use super::{CoreError, Hint};
@@ -81,7 +80,7 @@ fn key_of(bucket: &BucketRow, path: &[u8], is_directory: bool) -> Bytes {
 
 /// Returns whether `key` is in the trash. Consumers see a move to the trash as a delete, and nothing after that.
 fn is_in_trash(bucket: &BucketRow, key: &[u8]) -> bool {
-    bucket.layout() == Layout::FileSystemOptimized && (trash::contains(key) || trash::split(key).is_some())
+    bucket.layout() == Layout::FileSystemOptimized && ozone_iam::TrashPath::parse(key).is_some()
 }
 
 /// Each of these methods does nothing unless the bucket has notification rules.

@@ -20,6 +20,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use crate::core::access::hide_attributes;
 use crate::core::buckets::quota;
 use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, Operation, RequiredAccess, SyncFile};
 use crate::core::directories::inherit::{self, NewEntry};
@@ -30,7 +31,6 @@ use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
 use crate::core::keys::in_place;
 use crate::core::keys::key::{AppendedBlocks, StoredData};
-use crate::core::permissions::hide_attributes;
 use crate::core::queries::list::page_limit;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, empty_response};
@@ -143,6 +143,10 @@ fn file_opened_response(
     if bucket.posix_permissions && !tx.caller.admin && !tx.caller.superuser {
         // A writer need not be a reader.
         hide_attributes(&mut info, false);
+    }
+    if let Some(meta) = &mut info.meta {
+        // These have permissions of their own, and a writer needs none of them.
+        (meta.tags, meta.acl, meta.lock) = Default::default();
     }
     let info = Some(info);
     // Do not let the writer copy blocks for a merge that would be rejected.

@@ -231,8 +231,7 @@ pub(crate) fn delete_many(
                 let permission =
                     RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version.clone()), Right::Delete)
                         .on_path(key.to_shared(), [Operation::Unlink]);
-                let allowed = tx.caller.apply_policies(tx.view, tx.stamp.term, Some(index));
-                match (allowed.and_then(|()| tx.check_access(&permission)), requested_version(&bucket, version)) {
+                match (tx.authorize(&[permission], Some(index)), requested_version(&bucket, version)) {
                     (Err(CoreError::Rejected(error)), _) => Err(error),
                     (Err(stop), _) => return Err(stop),
                     (Ok(()), Some(version)) => {

@@ -16,10 +16,10 @@ use ozone_proto::om::v1 as om;
 
 use super::read::{brief_key_info, bucket_info, inline_max, key_info, part_info, volume_info};
 use super::walk::Walk;
+use crate::core::access::Permissions;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::multipart::upload::upload_not_found;
-use crate::core::permissions::Permissions;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, volume_not_found};
 use crate::core::{CoreError, NamespaceView};
@@ -191,7 +191,15 @@ pub(crate) fn keys(
     };
     let mut walk = Walk::from(view, &bucket, from, as_of)?.within(prefix);
     let mut page = om::KeyList::default();
-    while let Some((name, row)) = walk.next()? {
+    loop {
+        let is_full = page.keys.len() + page.common_prefixes.len() == limit;
+        let (name, row) = match walk.next() {
+            Ok(Some(entry)) => entry,
+            Ok(None) => break,
+            // A closed directory fails only the page that would have its entries.
+            Err(CoreError::Rejected(_)) if is_full => return Ok(om::KeyList { truncated: true, ..page }),
+            Err(error) => return Err(error),
+        };
         if !name.starts_with(prefix) {
             // The name sorts before or after all names with the prefix.
             if name[..] > prefix[..] {
@@ -203,7 +211,7 @@ pub(crate) fn keys(
         if common.is_none() && row.implicit {
             continue;
         }
-        if page.keys.len() + page.common_prefixes.len() == limit {
+        if is_full {
             page.truncated = true;
             break;
         }
@@ -248,7 +256,9 @@ pub(crate) fn uploads(
     let name = |row_key: &[u8]| upload::split(row_key).map(|(_, name, _)| name);
     let is_visible = |key: &[u8], value: &Bytes| -> Result<bool, CoreError> {
         let Some(permissions) = permissions else { return Ok(true) };
-        permissions.may_see_upload(view, key, &decode::<UploadRow>(upload::TABLE, value.clone())?.owner)
+        let shown = common_prefix(key, &request.prefix, &request.delimiter).unwrap_or(key);
+        let shown = shown.strip_suffix(b"/").unwrap_or(shown);
+        permissions.may_see_upload(view, shown, &decode::<UploadRow>(upload::TABLE, value.clone())?.owner)
     };
     let scan = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name, is_visible: &is_visible };
     let marker = &request.key_marker;

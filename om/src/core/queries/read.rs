@@ -328,6 +328,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         is_copy: false,
         has_default_retention: false,
         present_tags: None,
+        withheld: Vec::new(),
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
         is_directory: row.is_subdirectory(),

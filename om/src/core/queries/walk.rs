@@ -4,9 +4,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::{Error, ErrorCode};
 
 use crate::core::directories::path::child_row_name;
 use crate::core::snapshots::history::{AsOf, Entries, entries, row_at};
+use crate::core::view::Passage;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
@@ -19,6 +21,8 @@ struct Level<'a> {
     /// The name at which the scan starts when `rows` is opened.
     from: Bound<Vec<u8>>,
     rows: Option<Entries<'a>>,
+    /// See [`Passage::Closed`]. Its scan starts at the beginning, so that the start of a listing cannot probe for names.
+    is_closed: bool,
 }
 
 /// A depth-first iterator over a bucket's entries. A directory is returned immediately before its contents.
@@ -46,7 +50,7 @@ impl<'a> Walk<'a> {
         let mut walk = Self { view, bucket: id, is_tree, as_of, levels: Vec::new(), within: Vec::new() };
         if !is_tree {
             let from = from.map(<[u8]>::to_vec);
-            walk.levels.push(Level { id: DirectoryId::ROOT, path: Vec::new(), from, rows: None });
+            walk.levels.push(Level { id: DirectoryId::ROOT, path: Vec::new(), from, rows: None, is_closed: false });
             return Ok(walk);
         }
         let (path, included) = match from {
@@ -67,17 +71,25 @@ impl<'a> Walk<'a> {
                 true => Bound::Included(name.to_vec()),
                 false => Bound::Excluded(name.to_vec()),
             };
-            walk.levels.push(Level { id: directory, path: parent_path.to_vec(), from, rows: None });
+            walk.levels.push(Level { id: directory, path: parent_path.to_vec(), from, rows: None, is_closed: false });
             if slash.is_none() || is_last_component && included {
                 return Ok(walk);
             }
             let Some(row) = row_at(view, id, &child_row_name(directory, name, false), as_of)? else { return Ok(walk) };
             directory = DirectoryId(row.directory);
             offset += name.len();
-            if !view.may_enter(&path[..offset], &row) {
+            let passage = view.passage(&path[..offset], &row);
+            if passage != Passage::Open {
+                walk.enter(directory, path[..offset].to_vec(), passage);
                 return Ok(walk);
             }
         }
+    }
+
+    fn enter(&mut self, id: DirectoryId, path: Vec<u8>, passage: Passage) {
+        let rows: Option<Entries<'a>> =
+            if passage == Passage::Skipped { Some(Box::new(std::iter::empty())) } else { None };
+        self.levels.push(Level { id, path, from: Bound::Unbounded, rows, is_closed: passage == Passage::Closed });
     }
 
     /// Limits a walk through a snapshot to the paths that start with `prefix`, so that it does not search the rest of
@@ -90,6 +102,9 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the path and row of the next entry.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if that is in a closed directory.
     pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, CoreError> {
         while let Some(level) = self.levels.last_mut() {
             let prefix = if self.is_tree { child_row_name(level.id, b"", false) } else { Vec::new() };
@@ -116,14 +131,20 @@ impl<'a> Walk<'a> {
                 continue;
             };
             let (name, row) = entry?;
+            if level.is_closed {
+                let path = String::from_utf8_lossy(&level.path);
+                let text = format!(
+                    "the listing includes the directory `{path}`, which the user may not list; use a delimiter or a \
+                     prefix that leaves it out"
+                );
+                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            }
             if !self.is_tree {
                 return Ok(Some((name, row)));
             }
             let path = [&level.path[..], &name[prefix.len()..]].concat();
             if let Some(id) = row.directory_id() {
-                let rows: Option<Entries<'a>> =
-                    if self.view.may_enter(&path, &row) { None } else { Some(Box::new(std::iter::empty())) };
-                self.levels.push(Level { id, path: path.clone(), from: Bound::Unbounded, rows });
+                self.enter(id, path.clone(), self.view.passage(&path, &row));
             }
             return Ok(Some((path.into(), row)));
         }

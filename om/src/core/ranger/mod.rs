@@ -1,15 +1,5 @@
-//! Buckets whose permissions come from a service of Apache Ranger (docs/internals/ranger.md).
-//!
-//! ```text
-//!   call      the engines that a request can use, and the record of its decisions
-//!   decide    asks the engine about a path, under each name that it has
-//!   ozone     the checks of Ranger's Ozone plugin; those of its HDFS plugin are part of `permissions`
-//! ```
-//! This module has the commands that store a service's documents and bind buckets to it.
-
-mod call;
-mod decide;
-mod ozone;
+//! The commands that store the documents of a service of Apache Ranger, and bind buckets to it
+//! (docs/internals/ranger.md).
 
 use std::ops::Bound;
 
@@ -18,11 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{RangerBinding, om_response::Op};
 
-pub(crate) use self::call::Engines;
-pub use self::call::RangerCall;
-pub(crate) use self::decide::{Answer, Ranger};
 use super::command::Address;
-use super::directories::trash;
 use super::identity::tenant;
 use super::transaction::{Tx, find_bucket_or_link};
 use super::{CoreError, empty_response};
@@ -83,8 +69,7 @@ pub(super) fn run(tx: &mut Tx<'_>, command: RangerCommand) -> Result<Op, CoreErr
             if row.link.is_some() {
                 return Err(refusal(format!("`{address}` is a link, for which the binding of its source applies")));
             }
-            let has_only_time_suffixes = row.has_only_time_suffixes || !trash::may_have_entries(tx.view, &row)?;
-            tx.put_bucket(&BucketRow { ranger, has_only_time_suffixes, ..row })?;
+            tx.put_bucket(&BucketRow { ranger, ..row })?;
         }
     }
     Ok(empty_response())

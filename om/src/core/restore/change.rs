@@ -171,6 +171,7 @@ impl Restore {
             owner,
             acl,
             attributes,
+            original_path: source.original_path,
             ..data
         }
     }

@@ -10,9 +10,9 @@ use ozone_proto::om::v1::{self as om, om_request::Op};
 use super::Restore;
 use super::change::{Change, Kind};
 use super::sides::{Place, Side};
+use crate::core::access::{self, Extent, Permissions, Question};
 use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
 use crate::core::identity::acl::owner_of;
-use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::snapshots::history::directory_path;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
 use crate::core::{CoreError, NamespaceView, Settings};
@@ -40,7 +40,7 @@ pub(super) fn in_restore(caller: Caller) -> Caller {
 
 /// Returns the caller's permissions if they restrict the directories that a restore may read.
 pub(super) fn listing<'a>(
-    view: &NamespaceView<'_>,
+    view: &'a NamespaceView<'a>,
     settings: &Settings,
     caller: &'a Caller,
     (address, bucket): (&Address, &BucketRow),
@@ -49,7 +49,7 @@ pub(super) fn listing<'a>(
         return Ok(None);
     }
     let required = RequiredAccess::new(AclTarget::Bucket(address.clone()), Right::List);
-    permissions::check(view, settings, caller, &required.on_path(Bytes::new(), [Operation::Stat]), Extent::Limited)
+    access::check(view, settings, caller, &required.on_path(Bytes::new(), [Operation::Stat]), Extent::Limited)
 }
 
 fn authorize(
@@ -59,13 +59,12 @@ fn authorize(
     op: &Op,
 ) -> Result<Caller, CoreError> {
     let Some(user) = user else {
-        return Ok(Caller { user: restore.row.author.user.clone(), admin: true, ..Caller::default() });
+        return Ok(Caller { user: restore.row.author.user.clone(), ..Caller::cluster() });
     };
     let (caller, required) = user.of(view, op)?;
     let mut caller = in_restore(caller);
     caller.superuser |= controls(&caller, &restore.bucket);
-    caller.apply_policies(view, term, None)?;
-    required.iter().try_for_each(|it| permissions::check(view, settings, &caller, it, Extent::Limited).map(drop))?;
+    access::require(view, settings, &mut caller, Question { term, ..Question::new(&required, Extent::Limited) })?;
     Ok(caller)
 }
 

@@ -12,9 +12,9 @@ use ozone_proto::om::v1::RestorePath;
 
 use super::changed::Names;
 use super::{Restore, lossy, without_slash};
+use crate::core::access::Permissions;
 use crate::core::directories::children;
 use crate::core::directories::path::{Directory, Path, child_row_name, innermost, resolve_directories};
-use crate::core::permissions::Permissions;
 use crate::core::queries::list::scan_from;
 use crate::core::snapshots::history::{AsOf, entries, row_at};
 use crate::core::snapshots::snapshot::root_at;

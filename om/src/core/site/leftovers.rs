@@ -26,7 +26,7 @@ pub(in crate::core) fn set_aside(tx: &mut Tx<'_>, mut site: Site) -> Result<(), 
     }
     let id = site.id;
     let from = site.address.clone();
-    let admin = Caller { admin: true, ..Caller::default() };
+    let admin = Caller::cluster();
     for found in setting::all(tx.view, id)? {
         setting::put(tx, &from, &admin, found.kind(), None)?;
     }

@@ -44,7 +44,8 @@ impl TestSite {
             let name = path::find(&view, &site.bucket, &path, as_of).unwrap().unwrap().location.name;
             let time = times::time_and_child_count(&view, site.id, &name, &row, as_of).unwrap();
             let content = value::get(&view, site.id, &row).unwrap().unwrap_or_default().0;
-            let metadata = (time, row.backdated_from_ms, row.owner, row.attributes, row.acl, row.implicit);
+            let metadata =
+                (time, row.backdated_from_ms, row.original_path, row.owner, row.attributes, row.acl, row.implicit);
             tree.insert(path, (content, format!("{metadata:?}")));
         }
         tree
@@ -238,12 +239,6 @@ fn a_promoted_mirror_has_the_tree_of_one_moment_and_the_old_primary_keeps_its_ow
         }
         source.send_all(&mut mirror).unwrap();
     }
-}
-
-#[test]
-fn a_mirror_can_have_the_trash_of_an_earlier_release() {
-    let (source, mirror) = pair(1);
-    assert_eq!([source, mirror].map(|it| it.site().bucket.has_only_time_suffixes), [true, false]);
 }
 
 #[test]

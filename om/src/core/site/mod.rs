@@ -187,9 +187,7 @@ impl Site {
             None => tx.batch.delete(site::TABLE, site::key(self.id)),
         }
         let Some(old) = tx.latest_bucket(self.id)?.filter(|bucket| bucket.site != role) else { return Ok(()) };
-        // The other site can run release 0.2.0, or still have its trash.
-        let has_only_time_suffixes = old.has_only_time_suffixes && !role.is_some_and(|role| role.receives());
-        let new = BucketRow { site: role, has_only_time_suffixes, ..old.clone() };
+        let new = BucketRow { site: role, ..old.clone() };
         // The role decides whether hidden versions count toward quotas.
         let used = tables::usage::get(tx.view, self.id, DirectoryId::ROOT)?;
         let [before, after] = [&old, &new].map(|row| quota::bucket_used_bytes(row, &used));

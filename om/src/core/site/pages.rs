@@ -156,6 +156,7 @@ impl Page<'_> {
             acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
             is_implicit: row.implicit,
             backdated_from_ms: row.backdated_from_ms,
+            original_path: row.original_path.clone(),
         };
         self.push(entry);
         Ok(())

@@ -16,7 +16,8 @@ use super::{Site, rounds, uploads};
 use crate::core::buckets::replication;
 use crate::core::command::{CommitKey, Intent};
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
-use crate::core::directories::{times, tree};
+use crate::core::directories::times;
+use crate::core::directories::tree::{self, Arrival};
 use crate::core::keys::encryption::{self, Destination};
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
@@ -67,6 +68,7 @@ impl Wanted {
         KeyRow {
             modified_ms: new.modified_ms,
             backdated_from_ms: new.backdated_from_ms,
+            original_path: new.original_path.clone(),
             owner: if new.owner == bucket.owner { String::new() } else { new.owner.clone() },
             implicit: new.implicit && old.is_subdirectory(),
             lease: 0,
@@ -158,7 +160,7 @@ pub(super) fn step(
     match plan(tx.view, site, attempt, wanted, data.is_some())? {
         Step::Done | Step::NeedsData => Ok(()),
         Step::Displace(entry) => displace(tx, site, &entry, &wanted.path),
-        Step::Move(entry, location) => tx.move_entry(id, &entry, location, 0),
+        Step::Move(entry, location) => tx.move_entry(id, &entry, location, Arrival::default()),
         Step::Create(location) => {
             tx.enforces_quotas = true;
             let row = match data.filter(|_| !location.name.ends_with(b"/")) {
@@ -232,7 +234,7 @@ fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<
     };
     let staging = Arc::new(Directory { id: DirectoryId(row.directory), name, row });
     let name = child_row_name(staging.id, entry.row.inode().to_string().as_bytes(), entry.row.is_subdirectory());
-    tx.move_entry(site.id, entry, EntryLocation { name, ancestors: vec![staging] }, 0)
+    tx.move_entry(site.id, entry, EntryLocation { name, ancestors: vec![staging] }, Arrival::default())
 }
 
 pub(super) fn delete_displaced(tx: &mut Tx<'_>, site: &Site) -> Result<(), CoreError> {

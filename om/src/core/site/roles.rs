@@ -15,7 +15,7 @@ use ozone_proto::site::PAIR_USER;
 
 use super::{Site, pair, queue, remotes, rounds};
 use crate::core::buckets::setting;
-use crate::core::command::{AclTarget, Address, Caller, Command, RestoreCommand};
+use crate::core::command::{Address, Caller, Writes};
 use crate::core::transaction::{Tx, bucket_address};
 use crate::core::{CoreError, cluster_pair};
 use crate::tables::bucket::Versioning;
@@ -36,34 +36,13 @@ pub(crate) enum Writer {
 }
 
 impl Writer {
-    pub fn of(command: &Command, caller: &Caller) -> Self {
-        use Command as C;
-        match command {
-            C::CommitKey(_)
-            | C::DeleteKey(_)
-            | C::DeleteKeys { .. }
-            | C::InitiateUpload(_)
-            | C::CommitPart(_)
-            | C::CompleteUpload(_)
-            | C::SetMeta(_)
-            | C::ChangeAcl { object: AclTarget::Key(..), .. }
-            | C::CreateDirectory { .. }
-            | C::Rename(_)
-            | C::DeletePath { .. }
-            | C::SetAttributes(_)
-            | C::OpenFile(_)
-            | C::SyncFile(_)
-            | C::ResumeFile { .. }
-            | C::SetStorage(_)
-            | C::Restore(RestoreCommand::Start(_) | RestoreCommand::Refuse(_) | RestoreCommand::Step(_))
-            | C::ConcatFiles(_) => match caller.is_other_site {
-                true => Self::OtherSite,
-                false => Self::Client,
-            },
-            // A user's copy may have other bytes.
-            C::RewriteKey(_) if !caller.admin => Self::Client,
-            C::Site(_) => Self::Mirror,
-            _ => Self::Maintenance,
+    pub fn of(writes: Writes, caller: &Caller) -> Self {
+        match writes {
+            Writes::Keys if caller.is_other_site => Self::OtherSite,
+            Writes::Keys => Self::Client,
+            Writes::Copy if !caller.admin => Self::Client,
+            Writes::Mirror => Self::Mirror,
+            Writes::Copy | Writes::Maintenance => Self::Maintenance,
         }
     }
 }

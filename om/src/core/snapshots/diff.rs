@@ -23,10 +23,10 @@ use super::history::{past_row_at, row_at};
 use super::moves::{Interval, Moves};
 use super::snapshot::snapshot_not_found;
 use super::snapshottable::Snapshottable;
+use crate::core::access::Permissions;
 use crate::core::command::Address;
 use crate::core::directories::ancestry::Ancestry;
 use crate::core::directories::tree::find_file_or_directory;
-use crate::core::permissions::Permissions;
 use crate::core::queries::list::page_limit;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
@@ -421,6 +421,7 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         renamed_by: 0,
         foreign_id: String::new(),
         copied_key_crc32c: None,
+        original_path: Bytes::new(),
         skip_to: None,
         expiry_day: 0,
         entries_changed_ms: 0,

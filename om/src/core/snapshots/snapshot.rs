@@ -24,7 +24,6 @@ use super::history::{AsOf, directory_path};
 use super::schedule;
 use super::snapshottable::Snapshottable;
 use crate::core::command::{Address, Caller};
-use crate::core::directories::trash;
 use crate::core::site::{roles::Writer, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket};
 use crate::core::versions::version;
@@ -188,7 +187,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
         let text = format!("bucket `{address}` already has a snapshot `{full_name}`");
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
-    if scope.directory != DirectoryId::ROOT && trash::contains(full_name.as_bytes()) {
+    if scope.directory != DirectoryId::ROOT && ozone_iam::TrashPath::inside(full_name.as_bytes()).is_some() {
         let text = "cannot create a snapshot in the trash, because it would prevent emptying the trash";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }

@@ -13,10 +13,10 @@ use ozone_proto::om::v1 as om;
 
 use super::census::Census;
 use super::ranking::Search;
+use crate::core::access::Permissions;
 use crate::core::buckets::quota::bucket_used_bytes;
 use crate::core::command::Address;
 use crate::core::directories::path::find;
-use crate::core::permissions::Permissions;
 use crate::core::transaction::{find_bucket, volume_not_found};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};

@@ -100,6 +100,15 @@ changes! {
     SnapshotPolicies "SNAPSHOT_POLICIES" Lose
         "Snapshots obey the policies on versions and tags."
         "Allow `s3:GetObjectVersion` and `s3:ListBucketVersions` to readers of snapshots, and review tests of tags.";
+    TrashPolicies "TRASH_POLICIES" Lose
+        "Another user's trash obeys the policies on versions."
+        "Allow `s3:GetObjectVersion` and `s3:ListBucketVersions` to those who read or empty the trash of others.";
+    WithheldFields "WITHHELD_FIELDS" Lose
+        "`ozone` and the console show and copy tags and locks only as far as policies allow."
+        "Allow `s3:GetObjectTagging`, `s3:GetObjectRetention` and `s3:GetObjectLegalHold` to those who need them.";
+    ClosedDirectories "CLOSED_DIRECTORIES" Lose
+        "A listing without a delimiter fails at a directory that its user may not list. It used to omit the contents."
+        "Give programs that list the whole bucket, such as `aws s3 sync`, access to all of it or a narrower prefix.";
     PublicPast "PUBLIC_PAST" Lose
         "Anonymous requests and websites no longer reach snapshots or the trash."
         "Copy the files that must stay public out of them.";

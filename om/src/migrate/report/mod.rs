@@ -13,6 +13,7 @@ mod commands;
 mod keys;
 mod policies;
 mod quotas;
+mod reads;
 #[cfg(test)]
 mod report_test;
 mod rules;
@@ -209,6 +210,7 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         if bucket.row.link.is_some() {
             continue;
         }
+        reads::examine(cluster, bucket, found)?;
         policies::snapshots(cluster, bucket, is_accepted, found);
         policies::public_past(cluster, bucket, found);
         if is_accepted {

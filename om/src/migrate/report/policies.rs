@@ -54,17 +54,19 @@ fn may_name(statement: &Value, action: &str) -> bool {
     statement.get("Action").is_none_or(|actions| strings(actions).into_iter().any(may_match))
 }
 
+/// Returns whether a statement may refuse the action `further` where it does not refuse `basic`.
+fn may_refuse_only(statement: &Value, (basic, further): (&str, &str)) -> bool {
+    statement.get("NotAction").is_some()
+        || match statement["Effect"] == "Deny" {
+            true => may_name(statement, further) && !may_name(statement, basic),
+            false => may_name(statement, basic) && !may_name(statement, further),
+        }
+}
+
 /// Returns whether a statement may make reading a version harder than reading the current object.
 fn may_refuse_versions(statement: &Value) -> bool {
-    let differs = |(current, version): (&str, &str)| match statement["Effect"] == "Deny" {
-        true => may_name(statement, version) && !may_name(statement, current),
-        false => may_name(statement, current) && !may_name(statement, version),
-    };
-    statement.get("NotAction").is_some()
-        || mentions(statement, "s3:versionid")
-        || [("s3:getobject", "s3:getobjectversion"), ("s3:listbucket", "s3:listbucketversions")]
-            .into_iter()
-            .any(differs)
+    let pairs = [("s3:getobject", "s3:getobjectversion"), ("s3:listbucket", "s3:listbucketversions")];
+    mentions(statement, "s3:versionid") || pairs.into_iter().any(|pair| may_refuse_only(statement, pair))
 }
 
 impl PolicyText {
@@ -104,8 +106,15 @@ impl PolicyText {
         self.statements.iter().any(|it| it["Effect"] == "Allow" && names_everyone(it))
     }
 
-    /// Returns whether the policy may refuse more in the snapshots of `bucket` than it did.
-    fn may_restrict_snapshots(&self, bucket: &Bucket, is_accepted: bool) -> bool {
+    /// Returns whether the policy may refuse an object's tags or lock to a reader of the object.
+    pub fn may_withhold_fields(&self, bucket: &Bucket) -> bool {
+        let actions = ["s3:getobjecttagging", "s3:getobjectretention", "s3:getobjectlegalhold"];
+        let mut statements = self.statements.iter().filter(|statement| may_cover(statement, &bucket.name));
+        statements.any(|it| actions.into_iter().any(|action| may_refuse_only(it, ("s3:getobject", action))))
+    }
+
+    /// Returns whether the policy may refuse more in the snapshots or the trash of `bucket` than it did.
+    pub fn may_restrict_past(&self, bucket: &Bucket, is_accepted: bool) -> bool {
         let mut statements = self.statements.iter().filter(|statement| may_cover(statement, &bucket.name));
         statements.any(|it| !is_accepted && mentions(it, "s3:existingobjecttag") || may_refuse_versions(it))
     }
@@ -151,21 +160,37 @@ pub(super) fn snapshots(cluster: &Cluster<'_>, bucket: &Bucket, is_accepted: boo
     if bucket.row.last_snapshot == 0 || is_accepted && bucket.row.versioning() != Versioning::Off {
         return;
     }
+    let restricts = |policy: &PolicyText| policy.may_restrict_past(bucket, is_accepted);
+    report_matching(cluster, bucket, (Change::SnapshotPolicies, "readers of its snapshots"), restricts, found);
+}
+
+/// Returns whether the bucket's policy or an identity policy `matches`.
+pub(super) fn any(cluster: &Cluster<'_>, bucket: &Bucket, matches: impl Fn(&PolicyText) -> bool) -> bool {
+    bucket.policy.iter().chain(cluster.policies.0.values()).any(matches)
+}
+
+/// Reports the policies that `matches` selects, on which `readers` depend.
+pub(super) fn report_matching(
+    cluster: &Cluster<'_>,
+    bucket: &Bucket,
+    (change, readers): (Change, &str),
+    matches: impl Fn(&PolicyText) -> bool,
+    found: &mut Findings,
+) {
     let mut sources = Vec::new();
     let mut commands = Vec::new();
-    if bucket.policy.as_ref().is_some_and(|policy| policy.may_restrict_snapshots(bucket, is_accepted)) {
+    if bucket.policy.as_ref().is_some_and(&matches) {
         sources.push("its own policy".to_owned());
         commands.extend(commands::show_bucket_policy(bucket));
     }
-    for (name, _) in cluster.policies.0.iter().filter(|(_, policy)| policy.may_restrict_snapshots(bucket, is_accepted))
-    {
+    for (name, _) in cluster.policies.0.iter().filter(|(_, policy)| matches(policy)) {
         sources.push(format!("policy {name}"));
         commands.push(commands::ozone("s3 policy show", &[name]));
     }
     if !sources.is_empty() {
         commands.truncate(found.limit);
-        let detail = format!("readers of its snapshots depend on {}", found.list(sources));
-        found.add(Change::SnapshotPolicies, bucket, detail, commands);
+        let detail = format!("{readers} depend on {}", found.list(sources));
+        found.add(change, bucket, detail, commands);
     }
 }
 

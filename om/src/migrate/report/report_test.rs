@@ -27,6 +27,7 @@ use crate::tables::work::{self, StateRow};
 use crate::tables::{TABLES, setting};
 
 const ID: BucketId = BucketId(7);
+const READS: [&str; 3] = ["TRASH_POLICIES", "WITHHELD_FIELDS", "CLOSED_DIRECTORIES"];
 
 /// A secure cluster with the volumes `s3v`, `lake` and the tenant `acme`, and alice's bucket `data`.
 struct Fixture {
@@ -100,6 +101,18 @@ impl Fixture {
     fn key(&mut self, owner: &str, acl: &str) -> &mut Self {
         let acl = if acl.is_empty() { Vec::new() } else { entries(acl) };
         self.put(key::TABLE, key::key(ID, b"k"), &KeyRow { owner: owner.into(), acl, ..KeyRow::default() })
+    }
+
+    fn tagged_key(&mut self) -> &mut Self {
+        let meta = Some(key::MetaRow { tags: vec![key::Pair::default()], ..Default::default() });
+        self.put(key::TABLE, key::key(ID, b"t"), &KeyRow { meta, ..KeyRow::default() })
+    }
+
+    fn directory(&mut self, name: &str, mode: u32) -> &mut Self {
+        (self.bucket.layout, self.bucket.posix_permissions) = (1, true);
+        let attributes = Some(AttributesRow { mode: mode + 1, ..AttributesRow::default() });
+        let name = [&[0; 8], name.as_bytes()].concat();
+        self.put(key::TABLE, key::key(ID, &name), &KeyRow { directory: 9, attributes, ..KeyRow::default() })
     }
 
     fn file(&mut self, owner: &str, mode: u32) -> &mut Self {
@@ -320,6 +333,12 @@ const CASES: &[Case] = &[
     (|f| f.snapshot().policy(statement("Allow", "s3:GetObject", "")), "", "SNAPSHOT_POLICIES"),
     (|f| f.snapshot().policy(statement("Allow", "s3:GetObject", TAG)), "", "SNAPSHOT_POLICIES"),
     (|f| f.versions().policy(statement("Allow", "s3:GetObject", TAG)), "", ""),
+    (|f| f.directory(".Trash/", 0o700).policy(statement("Allow", "s3:GetObject", "")), "", "TRASH_POLICIES"),
+    (|f| f.directory(".Trash/", 0o700).policy(statement("Allow", "s3:Get*", "")), "", ""),
+    (|f| f.directory("hr/", 0o750), "", "CLOSED_DIRECTORIES"),
+    (|f| f.directory("hr/", 0o755), "", ""),
+    (|f| f.tagged_key().policy(statement("Allow", "s3:GetObject", "")), "", "WITHHELD_FIELDS"),
+    (|f| f.tagged_key().policy(statement("Allow", "s3:Get*", "")), "", ""),
 ];
 
 #[test]
@@ -338,7 +357,9 @@ fn each_change_is_reported_exactly_if_its_condition_holds() {
         }
         let accepted = change(&mut Fixture::new()).report(2, 10);
         assert!(accepted.is_accepted && accepted.pairs.is_empty() && accepted.open_buckets.is_empty());
-        let is_leak = |code| ["SNAPSHOT_POLICIES", "PUBLIC_PAST"].contains(&code) && both.contains(code);
+        let is_leak = |code| {
+            (["SNAPSHOT_POLICIES", "PUBLIC_PAST"].contains(&code) || READS.contains(&code)) && both.contains(code)
+        };
         assert!(accepted.changes.iter().all(|section| is_leak(section.code)), "case {index}: {accepted:?}");
     }
     assert!(wrong.is_empty(), "{wrong:#?}");

@@ -8,12 +8,12 @@ use ozone_proto::om::v1 as om;
 use super::Resource::{Cluster, Volume};
 use super::resource::{acl_object, bucket, bucket_or_volume, restored, usage};
 use super::{ITEMS_MAX, NO_LIST};
+use crate::core::access::EXECUTE;
 use crate::core::buckets::link;
 use crate::core::command::Operation::{Access, Share, Stat};
-use crate::core::permissions::EXECUTE;
 use crate::core::restore::request::PATHS_MAX;
 use crate::prepare::access;
-use crate::prepare::policy::needs::{self, Needs, Scope, Target, snapshot_listing};
+use crate::prepare::needs::{self, Needs, Scope, Target, snapshot_listing};
 
 declare! { |r|
     CreateVolume = "CREATE_VOLUME", Change, Unrestricted, Volume(r.volume.clone()), NO_LIST => {

@@ -9,12 +9,12 @@ use ozone_proto::om::v1::OpenMode;
 use super::Resource::Cluster;
 use super::resource::{bucket, key};
 use super::{ITEMS_MAX, NO_LIST};
+use crate::core::access::{EXECUTE, READ, WRITE};
 use crate::core::command::Operation::{
     Access, ChangeStorage, Create, Delete, List, MakeDirectory, Own, ReadInline, ReadTree, Stat,
 };
-use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
-use crate::prepare::policy::needs::{self, Target, snapshot_listing, without_slash};
+use crate::prepare::needs::{self, Target, snapshot_listing, without_slash};
 
 /// LIMIT: results in one `PollWriteStreams`.
 const STREAM_RESULTS_MAX: usize = 64;

@@ -8,11 +8,11 @@ use ozone_iam::Action as A;
 use super::NO_LIST;
 use super::Resource::{Cluster, Grant};
 use super::resource::{bucket, key};
+use crate::core::access::{EXECUTE, READ, WRITE};
 use crate::core::command::Operation::{Access, Create, ListPrefix, Share, Stat, StatAll, Unlink};
-use crate::core::permissions::{EXECUTE, READ, WRITE};
 use crate::prepare::access;
 use crate::prepare::commit::Purpose;
-use crate::prepare::policy::needs::{self, Needs, Target, listing, upload};
+use crate::prepare::needs::{self, Needs, Target, listing, upload};
 
 declare! { |r|
     // Grants belong to a process, and the block tokens in a `RenewRead` are its authorization.
@@ -72,7 +72,8 @@ declare! { |r|
                 true => [A::DeleteObjectTagging, A::DeleteObjectVersionTagging],
                 false => [A::PutObjectTagging, A::PutObjectVersionTagging],
             };
-            Needs { tags: r.tags.clone(), ..needs::bucket(&r.bucket)? }.grant_version(actions, &r.key, &r.version)
+            let tags = r.tags.clone().into_iter().collect();
+            Needs { tags, ..needs::bucket(&r.bucket)? }.grant_version(actions, &r.key, &r.version)
         },
         native: access::version(&r.bucket, &r.key, &r.version, Right::Write, Access(WRITE)),
     }

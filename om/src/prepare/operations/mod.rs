@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, authorize, om_request::Op};
 pub use self::resource::Resource;
 use super::access::Required;
 use super::authorize::Rule;
-use super::policy::needs::Needs;
+use super::needs::Needs;
 
 /// How the service treats an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

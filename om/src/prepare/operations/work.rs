@@ -8,7 +8,7 @@ use super::NO_LIST;
 use super::Resource::Cluster;
 use super::resource::{bucket, key};
 use crate::prepare::access;
-use crate::prepare::policy::needs::{self, Target};
+use crate::prepare::needs::{self, Target};
 
 /// LIMIT: running items, and results, in one `ReportWork`.
 const REPORTED_MAX: usize = 256;

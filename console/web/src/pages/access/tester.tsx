@@ -61,6 +61,8 @@ function explain({ rule, allowed }: Verdict): string {
     DEFAULT_DENY: "No policy, ACL or ownership allows the request, so it is denied by default.",
     MISSING_KEY:
       "The request would be allowed if the key existed. It does not, and a user who cannot list the bucket gets 403 instead of 404.",
+    USER_REFUSED: "Every request of this user is refused.",
+    NOT_PUBLIC: "Snapshots and the trash are never public.",
     UNDISCLOSED: "The cause depends on the object, which you may not see. An admin can test this request for you.",
   };
   return texts[rule] ?? rule;

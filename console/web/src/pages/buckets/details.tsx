@@ -114,6 +114,7 @@ function ObjectFacts({ object }: { object: Schema["ObjectDetails"] }) {
         pairs("Headers", headers),
         pairs("Metadata", object.metadata),
         pairs("Tags", object.tags),
+        object.withheld.length > 0 && ["Withheld by policies", object.withheld.join(", ")],
       ]}
     />
   );

@@ -5,19 +5,21 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use ozone_common::name::{POSIX_ACL, split_snapshot};
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::TrashPath;
 use ozone_proto::om::v1 as om;
 use parking_lot::Mutex;
 
 use super::Extent;
 use super::mode::{EXECUTE, Inode, READ, WRITE, access_name};
-use super::ranger::Barriers;
+use super::ranger::Ranger;
+use super::ranger_hdfs::Barriers;
 use super::resolve::Resolved;
 use super::subtree::TreeAccess;
 use crate::core::buckets::controls;
 use crate::core::command::Caller;
 use crate::core::identity::acl::owner_of;
-use crate::core::ranger::Ranger;
 use crate::core::snapshots::snapshot;
+use crate::core::view::Passage;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
@@ -152,7 +154,7 @@ impl Permissions<'_> {
         self.admits_modes && !self.is_barred
     }
 
-    /// Runs a listing of `prefix` on a view that omits the contents of the directories that the caller may not list.
+    /// Runs a listing of `prefix` on a view in which the directories that the caller may not list are closed.
     pub(crate) fn list<T>(
         &self,
         view: &NamespaceView<'_>,
@@ -173,15 +175,25 @@ impl Permissions<'_> {
             Err(stop) => return Err(stop),
         };
         // The directories on the way to the prefix were checked with the request.
-        let filter = |path: &[u8], row: &KeyRow| {
-            view.may_enter(path, row)
-                && (prefix.starts_with(path)
-                    || permissions.allows_in_walk(&mut barriers.lock(), row, READ | EXECUTE, path))
+        let filter = |path: &[u8], row: &KeyRow| match view.passage(path, row) {
+            Passage::Open if prefix.starts_with(path) => Passage::Open,
+            Passage::Open if permissions.allows_in_walk(&mut barriers.lock(), row, READ | EXECUTE, path) => {
+                Passage::Open
+            }
+            Passage::Open if TrashPath::inside(path).is_some() && TrashPath::inside(&prefix).is_none() => {
+                Passage::Skipped
+            }
+            Passage::Open => Passage::Closed,
+            other => other,
         };
         list(&view.filtered(&filter))
     }
 
-    /// Returns whether the caller may see a multipart upload that `initiator` started for `key`.
+    /// Returns whether a listing includes a multipart upload that `initiator` has started, and that it shows as `key`.
+    /// A user without a grant lists only her own uploads.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if it does, and the caller may not list the key's directory.
     pub(crate) fn may_see_upload(
         &self,
         view: &NamespaceView<'_>,
@@ -191,10 +203,7 @@ impl Permissions<'_> {
         if self.caller.is(initiator) || !self.has_grant() {
             return Ok(self.caller.is(initiator));
         }
-        match self.check(view, key, &[Operation::ListPrefix], Extent::Limited) {
-            Err(CoreError::Rejected(_)) => Ok(false),
-            checked => checked.map(|()| true),
-        }
+        self.check(view, key, &[Operation::ListPrefix], Extent::Limited).map(|()| true)
     }
 
     /// Returns whether more than modes gives the caller access to the bucket.

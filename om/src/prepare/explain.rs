@@ -8,7 +8,6 @@
 //! ```
 
 use std::cell::RefCell;
-use std::collections::HashMap;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -16,13 +15,9 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::{AccessRequest, Action, Decision, Explanation, PolicySource, Reason, Rules, Verdict, statement_text};
 use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
 
-use super::bucket_cache::BucketRulesCache;
-use super::context::Subject;
-use super::evaluate::Evaluator;
-use super::needs::{Needs, Scope, Target};
-use crate::core::command::{Caller, RequiredAccess};
-use crate::core::identity::{acl, policy};
-use crate::core::permissions::{self, Extent};
+use crate::core::access::policy::{BucketRulesCache, Evaluator, Needs, Scope, Target};
+use crate::core::access::{self, Caller, Extent, Question, RequiredAccess, Rule, Subject};
+use crate::core::identity::policy;
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
 use crate::prepare::{convert, operations};
 use crate::tables::bucket::BucketRow;
@@ -194,9 +189,7 @@ impl Probe<'_> {
     /// restrictive one is reported.
     fn evaluate(&self, action: Action, target: Target) -> Result<Evaluation, CoreError> {
         let need = (action, target);
-        let grants = vec![need.clone()];
-        let tags = HashMap::new();
-        let needs = Needs { grants, tags, ..Needs::new(self.scope()?) };
+        let needs = Needs { grants: vec![need.clone()], ..Needs::new(self.scope()?) };
         needs.check_lengths()?;
         let steps = RefCell::new(Vec::new());
         let observe = |request: &AccessRequest<'_>, rules: &Rules<'_>, verdict: Verdict| {
@@ -207,7 +200,13 @@ impl Probe<'_> {
         let evaluator = evaluator.observed_by(&observe);
         let verdict = evaluator.evaluate(&need)?;
         let deciding = steps.take().into_iter().find(|(step, _)| *step == verdict);
-        let (_, explanation) = deciding.ok_or_else(|| Error::internal("no rule was evaluated"))?;
+        // No rule is evaluated for an anonymous request for deleted data.
+        let unevaluated = || Explanation {
+            decision: Decision::Denied(Reason::ImplicitDeny),
+            is_blocked: false,
+            statements: Vec::new(),
+        };
+        let explanation = deciding.map_or_else(unevaluated, |(_, explanation)| explanation);
         let depends_on_object = evaluator.depends_on_object(action);
         let looks_up =
             depends_on_object || matches!(action, Action::GetObject | Action::GetObjectTagging | Action::GetObjectAcl);
@@ -228,11 +227,11 @@ impl Probe<'_> {
             self.settings.acl_enabled || bucket.is_some_and(|it| it.is_shared() || it.ranger.is_some());
         match (*verdict, explanation.decision) {
             (Verdict::Allowed, Decision::Allowed(reason)) => {
-                let caller = Caller { gateway_authorized: true, ..self.caller.clone() };
-                let outcome = self.check_native(&caller, required)?;
+                let outcome = self.decide(true, required)?;
                 let is_by_policy = outcome.allowed && outcome.rule != AccessRule::Ranger;
                 Ok(if is_by_policy { Outcome::new(true, self.allowing_rule(reason, bucket)) } else { outcome })
             }
+            (Verdict::NotPublic, _) => Ok(Outcome::new(false, AccessRule::NotPublic)),
             (Verdict::Denied(Reason::BucketPolicy), _) => Ok(Outcome::new(false, AccessRule::BucketPolicy)),
             (Verdict::Denied(_), _) => Ok(Outcome::new(false, AccessRule::IdentityPolicy)),
             // Only an owner changes a bucket's settings without a policy.
@@ -241,7 +240,7 @@ impl Probe<'_> {
                     && !self.caller.user.is_empty()
                     && !matches!(op, Op::PutSetting(_) | Op::UpdateBucket(_)) =>
             {
-                let outcome = self.check_native(&self.caller, required)?;
+                let outcome = self.decide(false, required)?;
                 Ok(if !outcome.allowed && explanation.is_blocked { denied(outcome.rule) } else { outcome })
             }
             (Verdict::Undecided, _) => Ok(denied(AccessRule::DefaultDeny)),
@@ -261,38 +260,45 @@ impl Probe<'_> {
         }
     }
 
-    /// Checks native ACLs and modes, and finds out which of them decided.
-    fn check_native(&self, caller: &Caller, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
-        let mut outcome = Outcome::new(true, AccessRule::NativeAcl);
-        for access in required {
-            let denial = denial(permissions::check(self.view, &self.settings, caller, access, Extent::Limited))?;
-            let reach = |is_enabled| acl::reach_bucket(self.view, caller, access, is_enabled);
-            let by_volume = self::denial(reach(self.settings.acl_enabled))?;
-            let reached = reach(self.settings.acl_enabled && by_volume.is_none())?;
-            let is_bound = reached.as_ref().and_then(|reached| reached.bucket.ranger.as_ref());
-            if let Some(detail) = is_bound.and_then(|binding| deciding_policy(caller, binding, denial.as_deref())) {
-                outcome = Outcome { allowed: denial.is_none(), rule: AccessRule::Ranger, detail };
-                if outcome.allowed {
-                    continue;
-                }
-                break;
+    /// Returns the OM's decision on the gateway's call.
+    fn decide(&self, gateway_authorized: bool, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
+        let mut caller = Caller { gateway_authorized, ..self.caller.clone() };
+        let decision =
+            access::decide(self.view, &self.settings, &mut caller, Question::new(required, Extent::Limited))?;
+        let denial = match decision.verdict {
+            Err(error) if error.code != ErrorCode::PermissionDenied => return Err(error.into()),
+            verdict => verdict.err().map(|error| error.message),
+        };
+        let rule = match decision.rule {
+            Rule::Admin => AccessRule::Admin,
+            Rule::VolumeAcl if denial.is_some() => AccessRule::VolumeAcl,
+            Rule::S3 | Rule::VolumeAcl | Rule::NativeAcl => AccessRule::NativeAcl,
+            Rule::Ranger => AccessRule::Ranger,
+            Rule::Superuser => AccessRule::Superuser,
+            Rule::Mode => AccessRule::Mode,
+        };
+        let allowed = denial.is_none();
+        Ok(match self.deciding_policy(denial.as_deref())? {
+            Some(detail) => Outcome { allowed, rule: AccessRule::Ranger, detail },
+            None => Outcome { allowed, rule, detail: denial.unwrap_or_default() },
+        })
+    }
+
+    /// Describes the policy of Ranger that has decided the last check, or the lack of one if that has refused it. Returns
+    /// `None` if something else has decided.
+    fn deciding_policy(&self, denial: Option<&str>) -> Result<Option<String>, CoreError> {
+        let Scope::Bucket(address) = self.scope()? else { return Ok(None) };
+        let Some(om::RangerBinding { service, .. }) = find_bucket(self.view, &address)?.ranger else { return Ok(None) };
+        let (caller, mut found) = (&self.caller, None);
+        caller.ranger.replay((&caller.user, &caller.groups), |check, _, request, decision| {
+            if let Some(policy) = decision.policy.filter(|_| found.is_none() && check.is_allowed == denial.is_none()) {
+                let verb = if decision.outcome == ozone_ranger::Outcome::Allowed { "allows" } else { "denies" };
+                let kind = if policy.is_tag { "tag policy" } else { "policy" };
+                let (id, name, access) = (policy.id, &policy.name, request.access.name());
+                found = Some(format!("{kind} {id} (`{name}`) of the Ranger service `{service}` {verb} {access}"));
             }
-            let rule = match reached.filter(|reached| reached.bucket.posix_permissions) {
-                _ if caller.admin => AccessRule::Admin,
-                _ if denial.is_some() && denial == by_volume => AccessRule::VolumeAcl,
-                None => AccessRule::NativeAcl,
-                Some(_) if caller.superuser => AccessRule::Superuser,
-                Some(reached) => {
-                    let by_acl = self::denial(reached.check(self.view, caller, access))?;
-                    if self.settings.acl_enabled && by_acl == denial { AccessRule::NativeAcl } else { AccessRule::Mode }
-                }
-            };
-            outcome = Outcome { allowed: denial.is_none(), rule, detail: denial.unwrap_or_default() };
-            if !outcome.allowed {
-                break;
-            }
-        }
-        Ok(outcome)
+        });
+        Ok(found.or_else(|| denial.filter(|text| text.contains("Ranger service")).map(str::to_owned)))
     }
 
     /// Describes the matching statements that the reader may see.
@@ -337,29 +343,5 @@ impl Probe<'_> {
             statements.push(statement);
         }
         Ok(statements)
-    }
-}
-
-/// Describes the policy of Ranger that has decided the last check of `caller`, or the lack of one if that has refused
-/// it. Returns `None` if something else has decided.
-fn deciding_policy(caller: &Caller, binding: &om::RangerBinding, denial: Option<&str>) -> Option<String> {
-    let mut found = None;
-    caller.ranger.replay((&caller.user, &caller.groups), |check, _, request, decision| {
-        if let Some(policy) = decision.policy.filter(|_| found.is_none() && check.is_allowed == denial.is_none()) {
-            let verb = if decision.outcome == ozone_ranger::Outcome::Allowed { "allows" } else { "denies" };
-            let kind = if policy.is_tag { "tag policy" } else { "policy" };
-            let (id, name, service, access) = (policy.id, &policy.name, &binding.service, request.access.name());
-            found = Some(format!("{kind} {id} (`{name}`) of the Ranger service `{service}` {verb} {access}"));
-        }
-    });
-    found.or_else(|| denial.filter(|text| text.contains("Ranger service")).map(str::to_owned))
-}
-
-/// Returns the message of a check that denies access, or `None` if it passes.
-fn denial<T>(checked: Result<T, CoreError>) -> Result<Option<String>, CoreError> {
-    match checked {
-        Ok(_) => Ok(None),
-        Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(Some(error.message)),
-        Err(error) => Err(error),
     }
 }

@@ -1,148 +1,23 @@
 //! Builds the S3 actions that have the same effect as the [operations](crate::prepare::operations).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ozone_common::Error;
-use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_iam::{Action, acl_from_om};
 use ozone_proto::om::v1::{self as om, SettingKind};
 use prost::Message;
 
-use super::context::Change;
+use crate::core::access::policy::Change;
+pub use crate::core::access::policy::{Need, Needs, Scope, Target};
 use crate::core::buckets::job::{Job, Rules};
-use crate::core::command::Address;
 use crate::prepare::convert;
 
-/// LIMIT: bytes in a path, prefix, delimiter or ID that is matched against policies. No valid one comes close.
-const TEXT_LENGTH_MAX: usize = 2 * PATH_LENGTH_MAX;
-
-/// The resource of an action.
-#[derive(Clone, Debug)]
-pub enum Target {
-    /// The bucket itself.
-    Bucket,
-    /// A listing with this prefix and delimiter.
-    Listing(Bytes, Bytes),
-    /// The changes since a snapshot below this prefix.
-    Changes(Bytes),
-    /// A key, and its version or an empty string.
-    Key(Bytes, String),
-    /// A file or a directory. The path may lack a directory's trailing slash, or add one to a file.
-    Entry(Bytes),
-    /// All keys that can ever start with this text.
-    Prefix(Bytes),
-    /// An entry and everything below it.
-    Tree(Bytes),
-    /// The paths that the tree at the first path has after a move to the second.
-    MovedTree(Bytes, Bytes),
-    /// The status of an entry or, if the path is empty, of the bucket.
-    Status(Bytes),
-    /// The entries of a directory, or the status of a file.
-    Children(Bytes),
-    /// A key and the ID of one of its multipart uploads.
-    Upload(Bytes, String),
-    /// The open file with this lease.
-    Lease(u64),
-    /// A new ACL that is public.
-    PublicAcl,
-    /// A new bucket policy, which may be public.
-    NewPolicy(Bytes),
-}
-
-impl Target {
-    /// Returns the length of the longest text in the target that a policy can match.
-    fn text_length(&self) -> usize {
-        match self {
-            Self::Listing(one, other) | Self::MovedTree(one, other) => one.len().max(other.len()),
-            Self::Key(path, id) | Self::Upload(path, id) => path.len().max(id.len()),
-            Self::Changes(path)
-            | Self::Prefix(path)
-            | Self::Entry(path)
-            | Self::Tree(path)
-            | Self::Status(path)
-            | Self::Children(path) => path.len(),
-            Self::Bucket | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
-        }
-    }
-}
-
-/// An action on a resource.
-pub type Need = (Action, Target);
-
-/// The resource that contains the targets of a request.
-#[derive(Debug)]
-pub enum Scope {
-    /// An existing bucket.
-    Bucket(Address),
-    /// A volume, and the name of the bucket to create in it or an empty string.
-    Volume(String, String),
-}
-
-/// The actions of a request. The rules refuse the request if they refuse any of them.
-#[derive(Debug)]
-pub struct Needs {
-    pub scope: Scope,
-    /// The actions that make up the request. If the rules allow all of them, no native ACL is needed.
-    pub grants: Vec<Need>,
-    /// Actions that only resemble the request or a part of it. An `Allow` for them grants nothing.
-    pub vetoes: Vec<Need>,
-    /// For a batch, the actions of each key.
-    pub items: Vec<Vec<Need>>,
-    /// The tags that the request sets.
-    pub tags: HashMap<String, String>,
-    /// The other properties of the request that conditions can test.
-    pub change: Change,
-    /// Whether the response has only what the caller may see anyway, so that the request needs no `Allow`.
-    pub is_filtered: bool,
-}
-
 impl Needs {
-    pub fn new(scope: Scope) -> Self {
-        Self {
-            scope,
-            grants: Vec::new(),
-            vetoes: Vec::new(),
-            items: Vec::new(),
-            tags: HashMap::new(),
-            change: Change::default(),
-            is_filtered: false,
-        }
-    }
-
-    /// Fails if a path is too long to be matched against policies.
-    pub fn check_lengths(&self) -> Result<(), Error> {
-        let needs = self.grants.iter().chain(&self.vetoes).chain(self.items.iter().flatten());
-        match needs.map(|(_, target)| target.text_length()).find(|length| *length > TEXT_LENGTH_MAX) {
-            Some(length) => {
-                Err(Error::invalid(format!("a name of {length} bytes exceeds the maximum of {TEXT_LENGTH_MAX}")))
-            }
-            None => Ok(()),
-        }
-    }
-
-    pub fn grant(mut self, action: Action, target: Target) -> Self {
-        self.grants.push((action, target));
-        self
-    }
-
-    pub fn grant_if(self, condition: bool, action: Action, target: impl FnOnce() -> Target) -> Self {
-        if condition { self.grant(action, target()) } else { self }
-    }
-
     /// Grants the first of `actions` on a key, or the second on one of its versions.
     pub fn grant_version(self, actions: [Action; 2], name: &Bytes, version: &str) -> Self {
         let (action, target) = on_version(actions, name, version);
         self.grant(action, target)
-    }
-
-    pub fn veto(mut self, action: Action, target: Target) -> Self {
-        self.vetoes.push((action, target));
-        self
-    }
-
-    pub fn veto_if(self, condition: bool, action: Action, target: impl FnOnce() -> Target) -> Self {
-        if condition { self.veto(action, target()) } else { self }
     }
 
     /// Marks a change that S3 does not have and that takes full control of the bucket.
@@ -155,7 +30,7 @@ impl Needs {
         let needs = self.grant(Action::PutObject, key(name));
         let Some(om::ObjectMeta { acl, lock, tags, .. }) = meta else { return needs };
         let lock = lock.as_ref();
-        Self { tags: tags.clone(), ..needs }
+        Self { tags: tags.clone().into_iter().collect(), ..needs }
             .veto_if(!tags.is_empty(), Action::PutObjectTagging, || key(name))
             .veto_if(acl.is_some(), Action::PutObjectAcl, || key(name))
             .veto_if(is_public(acl.as_ref()), Action::PutObjectAcl, || Target::PublicAcl)

@@ -153,7 +153,8 @@ fn snapshots_keep_the_permissions_of_their_time() {
     for text in ["read .snapshot/s/private/f", "ls .snapshot/s/private", "keys .snapshot/s/private/", "diff s"] {
         assert!(test.check(&bob, text).is_err(), "{text}");
     }
-    assert_eq!(test.files(&bob, ".snapshot/s/", ""), [".snapshot/s/objects/o", ".snapshot/s/public/f"]);
+    assert_eq!(test.files(&bob, ".snapshot/s/", ""), None);
+    assert_eq!(test.files(&bob, ".snapshot/s/pu", "").unwrap(), [".snapshot/s/public/f"]);
     share(&mut test, 0o700);
     for text in ["read .snapshot/s/public/f", "keys .snapshot/s"] {
         assert!(test.check(&bob, text).is_err(), "{text}");

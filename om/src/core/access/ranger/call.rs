@@ -10,6 +10,8 @@ use bytes::Bytes;
 use ozone_ranger::{Access, Decision, Engine, Kind, Outcome, PolicyInfo, Request, Resource};
 use parking_lot::Mutex;
 
+use crate::core::CoreError;
+
 /// LIMIT: checks that one request records, which covers a batch of deletes.
 const CHECKS_MAX: usize = 1024;
 
@@ -48,6 +50,8 @@ pub(super) struct Call {
     pub address: Option<IpAddr>,
     /// The number of questions to the engines so far, weighted by their lengths.
     pub questions: AtomicUsize,
+    /// The first failure to read a row. The questions to the engines cannot fail, and count that as a deny.
+    pub failure: Mutex<Option<CoreError>>,
     /// A set, because the OM can check one request several times.
     checks: Mutex<BTreeSet<Check>>,
 }
@@ -73,7 +77,18 @@ impl Call {
 impl RangerCall {
     /// Starts the record of a request from `address`.
     pub(crate) fn new(engines: Arc<Engines>, now_ms: u64, address: Option<IpAddr>) -> Self {
-        Self(Some(Arc::new(Call { engines, now_ms, address, questions: 0.into(), checks: Mutex::default() })))
+        let (questions, failure, checks) = Default::default();
+        Self(Some(Arc::new(Call { engines, now_ms, address, questions, failure, checks })))
+    }
+
+    /// Returns whether this OM has the policies of any service.
+    pub(crate) const fn has_engines(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Fails if a row could not be read for a question, whose answer was then a deny.
+    pub(crate) fn require_complete(&self) -> Result<(), CoreError> {
+        self.0.as_ref().and_then(|call| call.failure.lock().take()).map_or(Ok(()), Err)
     }
 
     /// Passes each recorded check to `visit`, the refusals first, with Ranger's decision on it. Clears the record.

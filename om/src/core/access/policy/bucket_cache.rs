@@ -1,6 +1,6 @@
 //! The parsed access settings of buckets.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const ENTRIES_MAX: usize = 4096;
 /// because a new leader reuses the revisions of uncommitted commands.
 #[derive(Default)]
 pub(crate) struct BucketRulesCache {
-    entries: Mutex<HashMap<(u64, u64, u64), Arc<BucketAccess>>>,
+    entries: Mutex<BTreeMap<(u64, u64, u64), Arc<BucketAccess>>>,
     defaults: Arc<BucketAccess>,
 }
 
@@ -59,21 +59,19 @@ fn read(view: &dyn Read, name: &str, id: BucketId) -> Result<BucketAccess, CoreE
     if let Some(document) = setting::get(view, id, SettingKind::Policy)? {
         access.set_policy(name, &document);
     }
-    // A malformed document grants nothing, and must not prevent the request that replaces it.
-    if let Some(acl) = decode(name, setting::get(view, id, SettingKind::Acl)?) {
+    // Earlier releases stored any document. A malformed one grants nothing, and must not prevent its replacement.
+    if let Some(acl) = decode(setting::get(view, id, SettingKind::Acl)?) {
         access.set_acl(&acl);
     }
-    if let Some(block) = decode(name, setting::get(view, id, SettingKind::PublicAccessBlock)?) {
+    if let Some(block) = decode(setting::get(view, id, SettingKind::PublicAccessBlock)?) {
         access.set_public_access_block(&block);
     }
-    if let Some(controls) = decode(name, setting::get(view, id, SettingKind::OwnershipControls)?) {
+    if let Some(controls) = decode(setting::get(view, id, SettingKind::OwnershipControls)?) {
         access.set_ownership(&controls);
     }
     Ok(access)
 }
 
-fn decode<M: Message + Default>(bucket: &str, document: Option<Bytes>) -> Option<M> {
-    M::decode(document?)
-        .inspect_err(|error| tracing::error!(bucket, %error, "failed to decode an access setting; using the default"))
-        .ok()
+fn decode<M: Message + Default>(document: Option<Bytes>) -> Option<M> {
+    M::decode(document?).ok()
 }

@@ -2,7 +2,7 @@
 //!
 //! An entry's owner, ACL and mode move with it. Only prefix ACLs and policies depend on its path, so a directory is
 //! scanned only if one of them can matter. The command scans all of it, because a user could move other entries into
-//! the directory after an earlier check.
+//! the directory after an earlier check. [`TreeScan`] has the exception.
 
 use std::ops::Bound;
 
@@ -10,23 +10,72 @@ use ozone_common::acl::Right;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::may_contain_trash;
+use ozone_iam::{TrashPath, may_contain_trash};
 use ozone_ranger::Kind;
 
-use super::{Extent, Operation, READ, RequiredAccess, check};
-use crate::core::CoreError;
+use super::ranger::Ranger;
+use super::{Extent, Operation, READ, RequiredAccess, check, native};
 use crate::core::command::{AclTarget, Address, Caller};
 use crate::core::directories::trash;
-use crate::core::identity::acl;
+use crate::core::directories::tree::find_file_or_directory;
 use crate::core::queries::walk::Walk;
-use crate::core::ranger::Ranger;
 use crate::core::transaction::Tx;
-use crate::tables::bucket::BucketRow;
+use crate::core::{CoreError, NamespaceView, find_bucket};
+use crate::migrate::{BucketNames, records_moves};
+use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 use crate::tables::usage;
 
 /// LIMIT: entries of its directory that one rename or recursive delete examines, for each permission.
 pub(crate) const TREE_PATHS_MAX: usize = if cfg!(test) { 100 } else { 50_000 };
+
+/// How a move checks the entries of its directory against Ranger's policies.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum TreeScan {
+    /// It refuses a directory with more than [`TREE_PATHS_MAX`] entries to check.
+    #[default]
+    Limited,
+    /// It checks them all. That is for a dry run on a blocking thread.
+    Whole,
+    /// A dry run has allowed the move. That holds until another entry is moved to a place below the directory.
+    Done {
+        /// The directory's ID.
+        directory: u64,
+        /// Its `UsageRow::last_arrival` at the time.
+        last_arrival: u64,
+    },
+}
+
+impl TreeScan {
+    /// Returns the state of a directory, if it is too large for a command and is in a bucket that is bound to Ranger.
+    pub(crate) fn of_large_directory(
+        view: &NamespaceView<'_>,
+        address: &Address,
+        path: &KeyName,
+    ) -> Result<Option<Self>, CoreError> {
+        let find = || {
+            let bucket = find_bucket(view, address)?;
+            let entry = if bucket.ranger.is_some() {
+                find_file_or_directory(view, &bucket, path.as_bytes(), None)?
+            } else {
+                None
+            };
+            entry.map_or(Ok(None), |entry| Self::if_large(view, &bucket, &entry.row))
+        };
+        match find() {
+            // The command reports a missing bucket or a malformed path.
+            Err(CoreError::Rejected(_)) => Ok(None),
+            found => found,
+        }
+    }
+
+    fn if_large(view: &NamespaceView<'_>, bucket: &BucketRow, row: &KeyRow) -> Result<Option<Self>, CoreError> {
+        let Some(directory) = row.directory_id() else { return Ok(None) };
+        let contents = usage::get(view, BucketId(bucket.id), directory)?;
+        let is_large = contents.keys + contents.directories > TREE_PATHS_MAX as u64;
+        Ok(is_large.then_some(Self::Done { directory: directory.get(), last_arrival: contents.last_arrival }))
+    }
+}
 
 /// The destination of an entry that leaves its path.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +95,17 @@ fn status_of(address: &Address, path: &KeyName) -> RequiredAccess {
 }
 
 impl Tx<'_> {
+    /// Returns whether rules still know an entry by the same path after a move, which is one into a trash or to another
+    /// of its checkpoints.
+    fn keeps_name(&self, names: BucketNames<'_>, from: &[u8], to: &[u8]) -> bool {
+        let Some(target) = TrashPath::parse(to).filter(|trash| trash.typed.is_some()) else { return false };
+        let is_same_place = TrashPath::parse(from).is_some_and(|it| (it.user, it.typed) == (target.user, target.typed));
+        match records_moves(self.stamp.layout) {
+            true => is_same_place || target.is_deleted_entry(),
+            false => target.deleter().is_some() && (is_same_place || names.most_likely(to) == from),
+        }
+    }
+
     /// Returns the reason that Ranger's policies keep the entry `top` at `from`.
     fn check_ranger_contents(
         &self,
@@ -57,19 +117,25 @@ impl Tx<'_> {
         // The user can change the modes of her own entries after the move.
         let (view, caller) = (self.view, &Caller { ignores_own_modes: true, ..self.caller.clone() });
         let status = |path: &[u8]| Ok::<_, CoreError>(status_of(address, &KeyName::new(path.to_vec())?));
-        let Some(reached) = acl::reach_bucket(view, caller, &status(from)?, false)? else { return Ok(None) };
-        match (Ranger::of(view, caller, (&reached.address, &reached.bucket))?, to) {
+        let Some(reached) = native::reach_bucket(view, caller, &status(from)?, false)? else { return Ok(None) };
+        let names = BucketNames { address: &reached.address, links: &reached.bucket.trash_links };
+        let is_tree = reached.bucket.layout() == Layout::FileSystemOptimized;
+        let keeps_name = |to: &[u8]| is_tree && self.keeps_name(names, from, to);
+        let reason = match (Ranger::of(view, caller, (&reached.address, &reached.bucket))?, to) {
             (Some(ranger), _) if ranger.kind() == Kind::Ozone && top.is_subdirectory() => {
-                ranger.check_ozone_contents(view, &reached.bucket, top, (from, to.filter(|_| !is_trashed)))
+                let to = to.filter(|_| !is_trashed);
+                ranger.check_ozone_contents(view, &reached.bucket, top, (from, to), to.is_some_and(keeps_name))
             }
             (Some(ranger), Some(to)) if ranger.kind() == Kind::Hdfs => {
                 let permissions = |path| check(view, self.settings, caller, &status(path)?, Extent::Limited);
                 let Some((source, target)) = permissions(from)?.zip(permissions(to)?) else { return Ok(None) };
                 let in_trash = is_trashed.then(|| [to, trash::CURRENT.as_bytes(), b"/", from].concat());
-                source.check_move(view, (top, &target), (from, in_trash.as_deref().unwrap_or(to)))
+                let to = in_trash.as_deref().unwrap_or(to);
+                source.check_move(view, (top, &target), (from, to), keeps_name(to))
             }
             _ => Ok(None),
-        }
+        };
+        caller.ranger.require_complete().and(reason)
     }
 
     /// Checks that the caller may take the entry `top` at `path`, and everything below it, to `destination`. The
@@ -108,7 +174,11 @@ impl Tx<'_> {
         };
         if bucket.ranger.is_some() {
             let is_trashed = destination == Destination::Trash;
-            if let Some(reason) = self.check_ranger_contents(address, top, (&from, to.as_deref()), is_trashed)? {
+            let scan = self.caller.tree_scan;
+            let is_done = matches!(scan, TreeScan::Done { .. }) && TreeScan::if_large(view, bucket, top)? == Some(scan);
+            if !is_done
+                && let Some(reason) = self.check_ranger_contents(address, top, (&from, to.as_deref()), is_trashed)?
+            {
                 return Err(refusal(&format!("{reason}{advice}")));
             }
             if is_exempt || bucket.ranger.as_ref().is_some_and(|binding| binding.path.is_empty()) {
@@ -131,7 +201,7 @@ impl Tx<'_> {
 
         let required = status_of(address, path);
         let caller = &Caller { policy_allows: false, ..self.caller.clone() };
-        let Some(reached) = acl::reach_bucket(view, caller, &required, true)? else { return Ok(()) };
+        let Some(reached) = native::reach_bucket(view, caller, &required, true)? else { return Ok(()) };
         let bucket = &reached.bucket;
         if reached.is_owned_by(caller) || bucket.posix_permissions && caller.superuser {
             return Ok(());
@@ -160,15 +230,15 @@ impl Tx<'_> {
         // The operation checked the new name only as the request spelled it, with or without its trailing slash.
         if let Some(to) = to.as_deref().filter(|_| has_prefixes && is_rename) {
             for name in [to, &to[..to.len() - 1]] {
-                if !acl::path_allows(view, caller, bucket, name, Right::Write)? {
+                if !reached.path_allows(view, caller, name, Right::Write)? {
                     return Err(refusal("a prefix ACL protects its new path"));
                 }
             }
         }
-        let checks_source =
-            has_prefixes && (may_contain_trash(&from) || acl::refuses_below(view, caller, bucket, &from, Right::Read)?);
+        let checks_source = has_prefixes
+            && (may_contain_trash(&from) || native::refuses_below(view, caller, bucket, &from, Right::Read)?);
         let checked_target = match to.filter(|_| has_prefixes && is_rename) {
-            Some(to) => acl::refuses_below(view, caller, bucket, &to, Right::Write)?.then_some(to),
+            Some(to) => native::refuses_below(view, caller, bucket, &to, Right::Write)?.then_some(to),
             None => None,
         };
         if !checks_entries && !checks_source && checked_target.is_none() {
@@ -193,11 +263,11 @@ impl Tx<'_> {
             if !row.is_subdirectory() {
                 continue;
             }
-            if checks_source && !acl::path_allows(view, caller, bucket, &entry, Right::Read)? {
+            if checks_source && !reached.path_allows(view, caller, &entry, Right::Read)? {
                 return Err(refusal("a prefix ACL protects a directory in it"));
             }
             if let Some(to) = &checked_target
-                && !acl::path_allows(view, caller, bucket, &[&to[..], rest].concat(), Right::Write)?
+                && !reached.path_allows(view, caller, &[&to[..], rest].concat(), Right::Write)?
             {
                 return Err(refusal("a prefix ACL protects the new path of a directory in it"));
             }

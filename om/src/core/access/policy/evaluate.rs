@@ -6,24 +6,28 @@ use std::sync::Arc;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Action, BucketAccess, Observer, Policy, Statements, Verdict, is_federated_name, may_contain_trash};
+use ozone_iam::{
+    Action, BucketAccess, Observer, Original, Policy, Statements, TrashPath, Verdict, is_federated_name,
+    may_contain_trash,
+};
 use ozone_kvstore::Read;
 
 use super::bucket_cache::BucketRulesCache;
-use super::context::{Conditions, Subject};
+use super::context::Conditions;
 use super::needs::{Need, Needs, Scope, Target};
+use crate::core::access::{Subject, TREE_PATHS_MAX};
 use crate::core::buckets::link;
 use crate::core::command::Address;
+use crate::core::directories::original;
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::files::file::find_open_file;
-use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
-use crate::prepare::convert;
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::upload::{self, UploadId};
+use crate::tables::version::VersionId;
 use crate::tables::{decode, usage};
 
 /// The subject of one decision: the bucket, a listing or an object.
@@ -58,7 +62,7 @@ struct Bucket {
 }
 
 /// The rules of one caller in one bucket.
-pub(super) struct Evaluator<'a> {
+pub(crate) struct Evaluator<'a> {
     view: &'a NamespaceView<'a>,
     subject: &'a Subject,
     needs: &'a Needs,
@@ -69,6 +73,8 @@ pub(super) struct Evaluator<'a> {
     /// Whether native ACLs outside the caller's S3 volume give no more than the caller's identity policies allow.
     is_confined: bool,
     has_tenant_account: bool,
+    /// Whether only the original paths of entries in the trash are decided.
+    is_on_originals: bool,
     observer: Option<Observer<'a>>,
 }
 
@@ -94,8 +100,17 @@ impl<'a> Evaluator<'a> {
         let is_tenant_user = principal.volume() != S3_VOLUME;
         let is_confined = is_federated_name(&principal.user) || is_tenant_user && principal.policies.is_some();
         let has_tenant_account = is_tenant_user && (subject.tenancy.is_some() || crate::migrate::joins_names(view)?);
-        let evaluator =
-            Self { view, subject, needs, source: None, bucket: None, is_confined, has_tenant_account, observer: None };
+        let evaluator = Self {
+            view,
+            subject,
+            needs,
+            source: None,
+            bucket: None,
+            is_confined,
+            has_tenant_account,
+            is_on_originals: false,
+            observer: None,
+        };
         let Scope::Bucket(address) = &needs.scope else { return Ok(Some(evaluator)) };
         let (source, mut row) = found(link::follow(view, address))?.unzip();
         let source = source.flatten();
@@ -139,9 +154,13 @@ impl<'a> Evaluator<'a> {
             bucket: bucket.map(|Bucket { row, access }| access.rules(&row.owner)),
             has_directories: bucket.is_some_and(|bucket| bucket.row.layout() != Layout::ObjectStore),
             has_versions: bucket.is_some_and(|bucket| bucket.row.versioning() != Versioning::Off),
-            trash_links: bucket.map_or(&[], |bucket| &bucket.row.trash_links),
         };
         ozone_iam::Evaluator { caller, scope, observer: self.observer }
+    }
+
+    /// Decides only the original paths of entries in the trash, and allows everything else.
+    pub fn on_originals(self) -> Self {
+        Self { is_on_originals: true, ..self }
     }
 
     /// Reports each later decision to `observer`.
@@ -172,23 +191,11 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the error for a refused action. It names only paths that the request contains.
     pub fn refuse(&self, (action, target): &Need, reason: &str) -> Error {
-        let path: &[u8] = match target {
-            Target::Listing(path, _) | Target::Key(path, _) | Target::Upload(path, _) | Target::MovedTree(_, path) => {
-                path
-            }
-            Target::Changes(path)
-            | Target::Prefix(path)
-            | Target::Entry(path)
-            | Target::Tree(path)
-            | Target::Status(path)
-            | Target::Children(path) => path,
-            Target::Bucket | Target::Lease(_) | Target::PublicAcl | Target::NewPolicy(_) => b"",
-        };
         let scope = match &self.needs.scope {
             Scope::Bucket(address) => address.to_string(),
             Scope::Volume(volume, bucket) => format!("/{volume}/{bucket}"),
         };
-        let resource = format!("{scope}/{}", String::from_utf8_lossy(path));
+        let resource = format!("{scope}/{}", String::from_utf8_lossy(target.path()));
         let operation = match target {
             Target::Status(_) | Target::Children(_) => "read".to_owned(),
             _ => format!("perform {action} on"),
@@ -203,18 +210,18 @@ impl<'a> Evaluator<'a> {
         let action = need.0;
         let target = &need.1;
         let Some(Bucket { row: bucket, access }) = &self.bucket else {
-            return Ok(self.decide(action, Query::default()));
+            return self.decide(action, Query::default());
         };
         let block = access.public_access_block.unwrap_or_default();
         let blocked_if = |is_blocked: bool| match is_blocked {
             true => Err(self.refuse(need, "the bucket blocks public access")),
             false => Ok(Verdict::Undecided),
         };
-        Ok(match target {
-            Target::PublicAcl => blocked_if(block.block_acls)?,
+        match target {
+            Target::PublicAcl => Ok(blocked_if(block.block_acls)?),
             Target::NewPolicy(document) => {
                 let policy = Policy::parse_bucket_policy(&String::from_utf8_lossy(document), self.rules().scope.name);
-                blocked_if(block.block_policy && policy.is_ok_and(|policy| policy.is_public()))?
+                Ok(blocked_if(block.block_policy && policy.is_ok_and(|policy| policy.is_public()))?)
             }
             Target::Upload(name, id) => {
                 let row = UploadId::parse(id).map(|id| upload::get(self.view, BucketId(bucket.id), name, id));
@@ -229,8 +236,8 @@ impl<'a> Evaluator<'a> {
             Target::Listing(prefix, delimiter) => self.decide(action, Query::listing(prefix, delimiter)),
             Target::Changes(prefix) => {
                 let listing = |action| self.decide(action, Query::listing(prefix, b""));
-                match self.rules().snapshots_need_version_actions() {
-                    true => listing(action).min(listing(Action::ListBucketVersions)),
+                match self.rules().past_needs_version_actions() {
+                    true => Ok(listing(action)?.min(listing(Action::ListBucketVersions)?)),
                     false => listing(action),
                 }
             }
@@ -255,10 +262,11 @@ impl<'a> Evaluator<'a> {
             },
             Target::Prefix(prefix) => {
                 let verdict = self.rules().decide_prefix(action, prefix, &self.conditions(Query::default()));
-                verdict.ok_or_else(|| self.refuse(need, "a policy makes exceptions for some keys with that prefix"))?
+                Ok(verdict
+                    .ok_or_else(|| self.refuse(need, "a policy makes exceptions for some keys with that prefix"))?)
             }
-            Target::Tree(path) => self.tree(bucket, need, path, path)?,
-            Target::MovedTree(from, to) => self.tree(bucket, need, from, to)?,
+            Target::Tree(path) => self.tree(bucket, need, path, path),
+            Target::MovedTree(from, to) => self.tree(bucket, need, from, to),
             Target::Status(path) | Target::Children(path) => {
                 let row = self.find(bucket, path)?;
                 let path = canonical(bucket, path, row.as_ref());
@@ -274,7 +282,7 @@ impl<'a> Evaluator<'a> {
                     _ => self.decide(Action::ListBucket, Query::listing(&path, b"/")),
                 }
             }
-        })
+        }
     }
 
     /// Returns the row of the file or directory at `path`, which may be in a snapshot.
@@ -291,35 +299,51 @@ impl<'a> Evaluator<'a> {
     }
 
     fn find_version(&self, bucket: &BucketRow, name: &[u8], version: &str) -> Result<Option<KeyRow>, CoreError> {
-        let Some(version) = convert::version(version)? else { return self.find(bucket, name) };
+        if version.is_empty() {
+            return self.find(bucket, name);
+        }
+        // The operation itself reports an invalid ID.
+        let Some(version) = VersionId::parse(version) else { return Ok(None) };
         Ok(found(version::find(self.view, bucket, name, &version))?.flatten().and_then(|version| version.row))
     }
 
     /// Decides whether the caller may see a file's metadata, which both a read and a listing return.
-    fn file_status(&self, path: &[u8], file: Query<'_>) -> Verdict {
-        match self.decide(Action::GetObject, file) {
+    fn file_status(&self, path: &[u8], file: Query<'_>) -> Result<Verdict, CoreError> {
+        Ok(match self.decide(Action::GetObject, file)? {
             decided @ (Verdict::Denied(_) | Verdict::Allowed) => decided,
-            read => read.max(self.decide(Action::ListBucket, Query::listing(path, b"/"))),
-        }
+            read => read.max(self.decide(Action::ListBucket, Query::listing(path, b"/"))?),
+        })
     }
 
     /// Decides whether the caller may see the status of a bucket, a directory or a missing path. Filesystem clients ask
     /// for it before most operations, so any access at or below `path` is enough.
-    fn any_access(&self, path: &[u8]) -> Verdict {
-        let mut best = self.decide(Action::ListBucket, Query::listing(path, b"/"));
+    fn any_access(&self, path: &[u8]) -> Result<Verdict, CoreError> {
+        let mut best = self.decide(Action::ListBucket, Query::listing(path, b"/"))?;
         if best == Verdict::Allowed {
-            return best;
+            return Ok(best);
         }
         let below = self.rules().example_keys(path, &self.conditions(Query::default()));
         for key in [path.to_vec()].into_iter().chain(below) {
             for action in [Action::GetObject, Action::PutObject, Action::DeleteObject] {
-                best = best.max(self.decide(action, Query::key(&key, None)));
+                best = best.max(self.decide(action, Query::key(&key, None))?);
                 if best == Verdict::Allowed {
-                    return best;
+                    return Ok(best);
                 }
             }
         }
-        best
+        Ok(best)
+    }
+
+    /// Returns whether another user's trash can be at or below `directory`.
+    fn may_contain_others_trash(&self, bucket: &BucketRow, directory: &[u8]) -> Result<bool, CoreError> {
+        if let Some(trash) = TrashPath::parse(directory) {
+            return Ok(!self.rules().is_deleter(&trash));
+        }
+        let path = [directory, b".Trash/"].concat();
+        match TrashPath::parse(&path) {
+            Some(trash) => Ok(self.rules().is_others(&trash) && self.find(bucket, &path)?.is_some()),
+            None => Ok(may_contain_trash(directory)),
+        }
     }
 
     /// Decides the action for the entry at `from` and all entries below it, as if they were at `to`.
@@ -328,23 +352,33 @@ impl<'a> Evaluator<'a> {
         let row = self.find(bucket, from)?;
         let top = canonical(bucket, to, row.as_ref());
         let is_source = action != Action::PutObject;
-        let verdict = self.decide(action, Query::key(&top, row.as_ref().filter(|_| is_source)));
+        let verdict = self.decide(action, Query::key(&top, row.as_ref().filter(|_| is_source)))?;
         let directory = DirectoryId(row.map_or(0, |row| row.directory));
         if directory.get() == 0 || matches!(verdict, Verdict::Denied(_)) {
             return Ok(verdict);
         }
         let has_trash = is_source && may_contain_trash(&top);
+        let original = self.original(action, &top)?;
+        let region = original.as_ref().map_or(&b""[..], Original::region);
         let rules = self.rules();
         let context = self.conditions(Query::default());
-        let is_uniform = |selection| {
+        let is_uniform_for = |action, selection| {
             // Only a read in the trash needs an `Allow` on the original path.
-            let on_originals = if action == Action::GetObject { selection } else { Statements::Deny };
+            let on_originals = if action == Action::DeleteObject { Statements::Deny } else { selection };
             rules.is_uniform_below(action, &top, selection, &context)
-                && (!has_trash || rules.is_uniform_below(action, b"", on_originals, &context))
+                && (!has_trash || rules.is_uniform_below(action, region, on_originals, &context))
         };
-        if is_uniform(Statements::All) {
-            let any = [&top[..], b"x"].concat();
-            return Ok(verdict.min(self.decide(action, Query { owner: Some(""), ..Query::key(&any, None) })));
+        let is_uniform = |selection| is_uniform_for(action, selection);
+        let any = [&top[..], b"x"].concat();
+        let decide_any = |action| self.decide(action, Query { owner: Some(""), ..Query::key(&any, None) });
+        let may_hide_past = has_trash
+            && action == Action::GetObject
+            && rules.past_needs_version_actions()
+            && self.may_contain_others_trash(bucket, &top)?
+            && !(is_uniform_for(Action::GetObjectVersion, Statements::All)
+                && decide_any(Action::GetObjectVersion)? >= decide_any(action)?);
+        if is_uniform(Statements::All) && !may_hide_past {
+            return Ok(verdict.min(decide_any(action)?));
         }
         // A policy knows a snapshot's entries by the directory's current path, and they may no longer be in the tree.
         let id = BucketId(bucket.id);
@@ -366,7 +400,6 @@ impl<'a> Evaluator<'a> {
         top: Vec<u8>,
     ) -> Result<Verdict, CoreError> {
         let action = need.0;
-        let scope = self.rules().scope;
         let mut verdict = Verdict::Allowed;
         let mut paths = 0;
         let mut pending = vec![(directory.get(), top)];
@@ -376,7 +409,8 @@ impl<'a> Evaluator<'a> {
                 let (row_key, value) = entry?;
                 let row: KeyRow = decode(key::TABLE, value)?;
                 let path = [&parent[..], &row_key[prefix.len()..]].concat();
-                paths += 1 + scope.aliases(&path, action).originals.len();
+                let original = self.original(action, &path)?;
+                paths += 1 + original.as_ref().and_then(|it| it.alternatives.as_ref()).map_or(0, Vec::len);
                 if paths > TREE_PATHS_MAX {
                     let reason = format!(
                         "policies apply to parts of the directory, and it has more than {TREE_PATHS_MAX} entries; \
@@ -385,7 +419,7 @@ impl<'a> Evaluator<'a> {
                     return Err(self.refuse(need, &reason).into());
                 }
                 let existing = Some(&row).filter(|_| action != Action::PutObject);
-                verdict = verdict.min(self.decide(action, Query::key(&path, existing)));
+                verdict = verdict.min(self.decide_with(action, Query::key(&path, existing), original.as_ref()));
                 if matches!(verdict, Verdict::Denied(_)) {
                     return Ok(verdict);
                 }
@@ -413,7 +447,24 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    fn decide(&self, action: Action, query: Query<'_>) -> Verdict {
+    /// Returns the original of `path`, if that is in a trash and matters for `action`. A move to the trash writes there,
+    /// and must not need the permission to write the original path.
+    fn original(&self, action: Action, path: &[u8]) -> Result<Option<Original>, CoreError> {
+        let (Some(bucket), Scope::Bucket(address)) = (&self.bucket, &self.needs.scope) else { return Ok(None) };
+        if action == Action::PutObject {
+            return Ok(None);
+        }
+        let bucket = (self.source.as_ref().unwrap_or(address), &bucket.row);
+        original::of(self.view, bucket, path, |trash| self.rules().is_deleter(trash))
+    }
+
+    fn decide(&self, action: Action, query: Query<'_>) -> Result<Verdict, CoreError> {
+        let path = query.key.or(query.listing.map(|(prefix, _)| prefix));
+        let original = self.original(action, path.unwrap_or_default())?;
+        Ok(self.decide_with(action, query, original.as_ref()))
+    }
+
+    fn decide_with(&self, action: Action, query: Query<'_>, original: Option<&Original>) -> Verdict {
         // A row without an owner belongs to the bucket's owner.
         let owner = match (query.row, &self.bucket) {
             (Some(row), Some(bucket)) if row.owner.is_empty() => Some(bucket.row.owner.as_str()),
@@ -422,7 +473,9 @@ impl<'a> Evaluator<'a> {
         let acl = query.row.and_then(|row| row.meta.as_ref()?.s3_acl.as_ref());
         let prefix = query.listing.map(|(prefix, _)| prefix);
         let subject = ozone_iam::Query { key: query.key, prefix, owner, acl, is_present: query.present.is_some() };
-        self.rules().decide(action, subject, &self.conditions(query))
+        let (rules, context) = (self.rules(), self.conditions(query));
+        let verdict = if self.is_on_originals { Verdict::Allowed } else { rules.decide(action, subject, &context) };
+        original.map_or(verdict, |original| verdict.min(rules.decide_original(action, subject, original, &context)))
     }
 }
 

@@ -145,8 +145,9 @@ impl TestBucket {
         Ok(())
     }
 
-    /// Returns the files in a flat listing, fetched in pages of two that start after `start_after`.
-    pub fn files(&mut self, caller: &Caller, prefix: &str, start_after: &str) -> Vec<String> {
+    /// Returns the files in a flat listing, fetched in pages of two that start after `start_after`, or `None` if a
+    /// page is refused.
+    pub fn files(&mut self, caller: &Caller, prefix: &str, start_after: &str) -> Option<Vec<String>> {
         self.fixture.apply(0);
         let (view, mut files) = (self.fixture.view(), Vec::new());
         let required = required_access(&request(&format!("keys /{prefix}"))).unwrap().remove(0);
@@ -155,11 +156,14 @@ impl TestBucket {
             om::ListKeys { prefix: bytes(prefix), start_after: bytes(start_after), limit: 2, ..Default::default() };
         loop {
             let list = |view: &NamespaceView<'_>| list::keys(view, &bucket_address(), &next);
-            let page = permissions.list(&view, prefix.as_bytes(), list).unwrap();
+            let page = match permissions.list(&view, prefix.as_bytes(), list) {
+                Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => return None,
+                page => page.unwrap(),
+            };
             let names = page.keys.iter().map(|info| String::from_utf8(info.key.to_vec()).unwrap());
             files.extend(names.filter(|name| !name.ends_with('/')));
             if !page.truncated {
-                return files;
+                return Some(files);
             }
             next.start_after = page.last;
         }

@@ -112,6 +112,7 @@ impl Ranger<'_> {
         bucket: &BucketRow,
         top: &KeyRow,
         (from, to): (&[u8], Option<&[u8]>),
+        keeps_name: bool,
     ) -> Result<Option<String>, CoreError> {
         let owner = self.enter(view, bucket)?;
         let mut needs = vec![(from, Access::Delete)];
@@ -132,7 +133,7 @@ impl Ranger<'_> {
         }
         needs.retain(|(directory, access)| !self.allows_all_below(directory, *access));
         // The entries of a trash were checked when they were deleted.
-        if needs.is_empty() || self.is_in_own_trash(from) && to.is_none_or(|to| self.keeps_name(from, to)) {
+        if needs.is_empty() || self.is_in_own_trash(from) && (to.is_none() || keeps_name) {
             return Ok(None);
         }
         let has_snapshots = usage::get(view, BucketId(bucket.id), DirectoryId(top.directory))?.snapshots != 0;

@@ -11,14 +11,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use ozone_common::id::{BucketId, DirectoryId};
-use ozone_common::name::{split_trash, trash_home};
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::TrashPath;
 use ozone_ranger::{Access, Outcome};
 
 use super::Permissions;
 use super::mode::{EXECUTE, READ, WRITE, access_name};
+use super::ranger::{Answer, Ranger};
 use super::resolve::Resolved;
-use crate::core::ranger::{Answer, Ranger};
+use crate::core::directories::original::is_home_of;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::key::KeyRow;
 use crate::tables::usage;
@@ -60,9 +61,11 @@ impl<'a> Permissions<'a> {
         let (Some(ranger), user) = (&self.ranger, &self.caller.user) else { return false };
         let directory = directory.strip_prefix(b"/").unwrap_or(directory);
         let directory = directory.strip_suffix(b"/").unwrap_or(directory);
-        let home =
-            directory.strip_prefix(b".Trash/").or_else(|| directory.strip_prefix(b"user/")?.strip_suffix(b"/.Trash"));
-        home.is_some_and(|home| home == trash_home(user).as_bytes())
+        let top = TrashPath::parse(directory).filter(|trash| match trash.user {
+            Some(home) if trash.is_shared() => directory.len() == trash.root.len() + 1 + home.len(),
+            _ => directory == trash.root,
+        });
+        top.and_then(|trash| trash.user).is_some_and(|home| is_home_of(self.caller, home))
             && ranger.ask(&[directory, b"/"].concat(), user, Access::Read).outcome == Outcome::Allowed
     }
 
@@ -202,11 +205,11 @@ impl<'a> Permissions<'a> {
         view: &NamespaceView<'_>,
         (top, target): (&KeyRow, &Self),
         (from, to): (&[u8], &[u8]),
+        keeps_name: bool,
     ) -> Result<Option<String>, CoreError> {
         let Some(ranger) = &self.ranger else { return Ok(None) };
         let source = self.at(&Resolved::new(view, &self.bucket, from)?);
         let target = target.at(&Resolved::new(view, &self.bucket, to)?);
-        let keeps_name = ranger.keeps_name(from, to);
         let opens_modes = target.has_modes() && !source.has_modes();
         let (mut before, mut after) = (Barriers::default(), Barriers::default());
         let mut check = |row: &KeyRow, rest: &[u8], (accesses, may_reveal): (&[Access], bool)| {
@@ -225,7 +228,7 @@ impl<'a> Permissions<'a> {
             is_revealed.then(|| "the user could then read entries that the user cannot read now".to_owned())
         };
         let mut accesses = vec![Access::Read, Access::Write, Access::Execute];
-        if ranger.keeps_denies(from, to) {
+        if keeps_name {
             accesses.clear();
         }
         let reason = check(top, b"", (&accesses, true));
@@ -234,7 +237,7 @@ impl<'a> Permissions<'a> {
         }
         accesses.retain(|access| ranger.may_deny_below(from, *access));
         let may_open = match keeps_name {
-            true if split_trash(from).is_some() => opens_modes,
+            true if TrashPath::parse(from).is_some_and(|trash| trash.typed.is_some()) => opens_modes,
             true => !source.has_modes(),
             false => opens_modes || ranger.may_allow_below(to, Access::Read),
         };

@@ -129,11 +129,13 @@ impl Model {
             }
     }
 
-    /// Returns the files that a flat listing of the root shows after `start`.
-    fn files(&self, caller: &Caller, start: &str) -> Vec<String> {
-        let is_listed = |path: &str| ancestors(path).all(|path| self.0[path].allows(caller, READ | EXECUTE));
-        let files = self.0.iter().filter(|(path, node)| !node.is_directory && path.as_str() > start && is_listed(path));
-        files.map(|(path, _)| path.clone()).collect()
+    /// Returns the files in a flat listing of the root after `start`, or `None` if it would have to leave one entry out.
+    fn files(&self, caller: &Caller, start: &str) -> Option<Vec<String>> {
+        let is_ahead = |directory: String| directory.as_str() > start || start.starts_with(&directory);
+        let hides = |directory: &str| !self.0[directory].allows(caller, READ | EXECUTE);
+        let first_closed = |path: &String| ancestors(path).filter(|it| hides(it)).min().map(|it| format!("{it}/"));
+        let files = self.0.iter().filter(|(path, node)| !node.is_directory && path.as_str() > start);
+        (!self.0.keys().filter_map(first_closed).any(is_ahead)).then(|| files.map(|(path, _)| path.clone()).collect())
     }
 }
 

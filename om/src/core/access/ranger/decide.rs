@@ -5,25 +5,22 @@
 //!
 //! Paths are relative to the bucket. In a bucket with directories, exactly those of directories end in `/`.
 
-use std::cell::LazyCell;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use ozone_common::name::{split_trash, trash_home};
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{
-    Action, Aliases, BucketNames, UNNAMED, contains_its_aliases, deleter_of, may_contain_trash, plain_original,
-};
+use ozone_iam::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 use ozone_proto::om::v1::RangerBinding;
 use ozone_proto::site::PAIR_USER;
 use ozone_ranger::{Access, Engine, Kind, Outcome, PolicyInfo, Request, Resource};
 
 use super::call::{Call, Check, Subject};
+use crate::core::access::{TREE_PATHS_MAX, TreeScan};
 use crate::core::command::{Address, Caller};
+use crate::core::directories::original::{self, is_deleter};
 use crate::core::identity::tenant;
-use crate::core::permissions::TREE_PATHS_MAX;
 use crate::core::queries::walk::Walk;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
@@ -31,7 +28,7 @@ use crate::tables::key::KeyRow;
 use crate::tables::{ranger, site};
 
 /// LIMIT: questions about the entries of one directory in a command, which delays all others. An entry in the trash
-/// has up to six usual names, and a move asks about each for two access types.
+/// has several names, and a move asks about each for two access types.
 const QUESTIONS_MAX: usize = 16 * TREE_PATHS_MAX;
 /// A question counts once more for each multiple of this in the length of its path.
 const BYTES_PER_QUESTION: usize = 256;
@@ -39,6 +36,7 @@ const BYTES_PER_QUESTION: usize = 256;
 /// The policies of one caller in one bound bucket.
 #[derive(Clone)]
 pub(crate) struct Ranger<'a> {
+    view: &'a NamespaceView<'a>,
     caller: &'a Caller,
     call: &'a Call,
     engine: &'a Engine,
@@ -50,8 +48,7 @@ struct BoundBucket {
     address: Address,
     binding: RangerBinding,
     has_directories: bool,
-    has_only_time_suffixes: bool,
-    trash_links: Vec<String>,
+    row: BucketRow,
 }
 
 /// The outcome of one access, with the name and the policy that decided it.
@@ -89,7 +86,7 @@ impl<'a> Ranger<'a> {
     /// # Errors
     /// `PermissionDenied` if no policy can admit the caller, and `Unavailable` until this OM has loaded the policies.
     pub fn of(
-        view: &NamespaceView<'_>,
+        view: &'a NamespaceView<'a>,
         caller: &'a Caller,
         (address, bucket): (&Address, &BucketRow),
     ) -> Result<Option<Self>, CoreError> {
@@ -128,10 +125,9 @@ impl<'a> Ranger<'a> {
             address: address.clone(),
             binding: binding.clone(),
             has_directories: bucket.layout() == Layout::FileSystemOptimized,
-            has_only_time_suffixes: bucket.has_only_time_suffixes,
-            trash_links: bucket.trash_links.clone(),
+            row: bucket.clone(),
         });
-        Ok(Some(Self { caller, call, engine, digest, bucket }))
+        Ok(Some(Self { view, caller, call, engine, digest, bucket }))
     }
 
     pub fn kind(&self) -> Kind {
@@ -151,17 +147,13 @@ impl<'a> Ranger<'a> {
         &self.bucket.address
     }
 
-    fn names(&self) -> Option<BucketNames<'_>> {
-        let BoundBucket { address: Address { volume, bucket }, trash_links: links, has_directories, .. } =
-            &*self.bucket;
-        has_directories.then(|| BucketNames { volume: volume.as_str(), bucket: bucket.as_str(), links })
-    }
-
-    fn aliases(&self, path: &[u8], action: Action) -> Aliases {
-        match self.bucket.has_only_time_suffixes {
-            true => Aliases::with_time_suffixes(path, action, self.names()),
-            false => Aliases::of(path, action, self.names()),
+    /// Returns the original of a path in the trash, if that matters for `access`. A move to the trash writes there, and
+    /// must not need the permission to write the original path.
+    fn original(&self, path: &[u8], access: Access) -> Result<Option<Original>, CoreError> {
+        if is_write(access) {
+            return Ok(None);
         }
+        original::of(self.view, (self.address(), &self.bucket.row), path, |trash| is_deleter(self.caller, trash))
     }
 
     /// Returns the path that the policies of an `hdfs` service use.
@@ -210,36 +202,28 @@ impl<'a> Ranger<'a> {
 
     /// Asks about the entry at `path`, under all its names.
     pub fn ask(&self, path: &[u8], owner: &str, access: Access) -> Answer<'a> {
-        let Aliases { live, originals, unmounted } = self.aliases(path, action_of(access));
+        let place = Place::parse(path, self.bucket.has_directories);
         let ask_alias = |alias: &[u8]| {
             let answer = self.ask_name(alias, owner, access);
             Answer { alias: answer.alias.or_else(|| Some(alias.to_vec())), ..answer }
         };
         let own = self.ask_name(path, owner, access);
-        let mut answer = match &live {
-            Some(live) => ask_alias(live).unless_denied(own),
-            None => own,
+        let answer = if place.is_in_snapshot { ask_alias(&place.path).unless_denied(own) } else { own };
+        let original = match self.original(path, access) {
+            Ok(Some(original)) => original.decide(ask_alias, Answer::rank),
+            Ok(None) => return answer,
+            Err(error) => {
+                self.call.failure.lock().get_or_insert(error);
+                return Answer { outcome: Outcome::Denied, policy: None, ..answer };
+            }
         };
-        let Some(names) = self.names().filter(|_| !originals.is_empty()) else { return answer };
-        let trashed = live.as_deref().unwrap_or(path);
-        let original = ask_alias(plain_original(trashed, names));
         // The directories above a deleted entry are new, and their originals may be closed to the user.
         let is_own = if self.kind() == Kind::Hdfs { owner == self.user() } else { !is_file(path) };
-        answer = match self.is_in_own_trash(trashed) {
+        match self.is_in_own_trash(&place.path) {
             true if is_own && original.outcome == Outcome::Undetermined => answer,
             true => original.unless_denied(answer),
             false => answer.and(original),
-        };
-        // Most of the other paths never existed. They count only if a policy singles one of them out.
-        let usual = LazyCell::new(|| self.ask_name(UNNAMED, owner, access).rank());
-        let guesses = originals.iter().map(|it| (ask_alias(it), true));
-        for (guess, is_likely) in guesses.chain(unmounted.iter().map(|it| (ask_alias(it), false))) {
-            if guess.rank() < answer.rank() && (is_likely && guess.outcome == Outcome::Denied || guess.rank() < *usual)
-            {
-                answer = guess;
-            }
         }
-        answer
     }
 
     pub(super) fn ask_volume(&self, owner: &str) -> Answer<'a> {
@@ -249,19 +233,18 @@ impl<'a> Ranger<'a> {
     /// Returns the directories whose policies decide on the entries below `directory`: the one that can allow, and the
     /// others that can restrict.
     fn regions(&self, directory: &[u8], access: Access) -> (Vec<u8>, Vec<Vec<u8>>) {
-        let Aliases { live, originals, unmounted } = self.aliases(directory, action_of(access));
-        let mut others = Vec::from_iter(live.is_some().then(|| directory.to_vec()));
-        let live = live.unwrap_or_else(|| directory.to_vec());
-        match self.names().filter(|_| action_of(access) != Action::PutObject && may_contain_trash(&live)) {
-            None => (live, others),
-            Some(names) if contains_its_aliases(&live, names) => {
-                let original = plain_original(&live, names).to_vec();
-                others.extend([live].into_iter().chain(originals).chain(unmounted));
-                (original, others)
-            }
-            // An entry can have come from anywhere.
-            Some(_) => (Vec::new(), others),
+        let Place { path, is_in_snapshot, .. } = Place::parse(directory, self.bucket.has_directories);
+        let mut others = Vec::from_iter(is_in_snapshot.then(|| directory.to_vec()));
+        if !self.bucket.has_directories || is_write(access) || !may_contain_trash(&path) {
+            return (path.into_owned(), others);
         }
+        let original = self.original(directory, access).unwrap_or_else(|error| {
+            self.call.failure.lock().get_or_insert(error);
+            None
+        });
+        let region = original.map(|original| original.region().to_vec()).unwrap_or_default();
+        others.extend((!region.is_empty()).then(|| path.into_owned()));
+        (region, others)
     }
 
     /// Returns false only if the caller is denied `access` to no entry that is, or can ever be, below `directory`.
@@ -295,20 +278,6 @@ impl<'a> Ranger<'a> {
             && !self.may_deny_below(directory, access)
     }
 
-    /// Returns whether a move from `from` to `to` keeps the name of an entry, and with it the policies. Such a move
-    /// goes into a trash, or to another of its checkpoints.
-    pub fn keeps_name(&self, from: &[u8], to: &[u8]) -> bool {
-        self.names()
-            .filter(|_| deleter_of(to).is_some())
-            .is_some_and(|names| plain_original(to, names) == from || split_trash(from) == split_trash(to))
-    }
-
-    /// Returns whether a move to `to` keeps the denies of `from`, which it also does if the name gets a suffix.
-    pub fn keeps_denies(&self, from: &[u8], to: &[u8]) -> bool {
-        let originals = self.aliases(to, Action::GetObject).originals;
-        self.keeps_name(from, to) || deleter_of(to).is_some() && originals.iter().any(|original| original == from)
-    }
-
     /// Passes each entry below `directory` to `check`, with the rest of its path. Returns the first reason for a refusal.
     pub fn check_entries(
         &self,
@@ -317,9 +286,12 @@ impl<'a> Ranger<'a> {
         mut check: impl FnMut(&KeyRow, &[u8]) -> Option<String>,
     ) -> Result<Option<String>, CoreError> {
         let questions = || self.call.questions.load(Ordering::Relaxed);
-        let questions_max = questions() + QUESTIONS_MAX;
+        let (entries_max, questions_max) = match self.caller.tree_scan {
+            TreeScan::Whole => (usize::MAX, usize::MAX),
+            TreeScan::Limited | TreeScan::Done { .. } => (TREE_PATHS_MAX, questions() + QUESTIONS_MAX),
+        };
         let mut walk = Walk::from(view, bucket, Bound::Excluded(directory), None)?;
-        for _ in 0..=TREE_PATHS_MAX {
+        for _ in 0..=entries_max {
             let Some((entry, row)) = walk.next()? else { return Ok(None) };
             let Some(rest) = entry.strip_prefix(directory) else { return Ok(None) };
             if let Some(reason) = check(&row, rest) {
@@ -328,14 +300,20 @@ impl<'a> Ranger<'a> {
                 break;
             }
         }
-        let reason = "Ranger's policies differ within it, and it has too many entries to check; process its \
-                      subdirectories separately";
+        let reason = match self.caller.tree_scan {
+            TreeScan::Done { .. } => "entries were moved into it while Ranger's policies were checked; try again",
+            _ => {
+                "Ranger's policies differ within it, and it has too many entries to check; process its subdirectories \
+                  separately"
+            }
+        };
         Ok(Some(reason.to_owned()))
     }
 
     /// Returns whether `path` is in the trash of the caller.
     pub(super) fn is_in_own_trash(&self, path: &[u8]) -> bool {
-        self.bucket.has_directories && deleter_of(path) == Some(trash_home(self.user()).as_bytes())
+        self.bucket.has_directories
+            && TrashPath::parse(path).is_some_and(|it| it.typed.is_some() && is_deleter(self.caller, &it))
     }
 
     /// Records a check of the entry at `path` for the audit log and the policy tester.
@@ -366,9 +344,8 @@ impl<'a> Ranger<'a> {
     }
 }
 
-/// Returns an S3 action for which an entry has the same aliases as for `access`.
-const fn action_of(access: Access) -> Action {
-    if matches!(access, Access::Write | Access::Create) { Action::PutObject } else { Action::GetObject }
+const fn is_write(access: Access) -> bool {
+    matches!(access, Access::Write | Access::Create)
 }
 
 fn is_file(path: &[u8]) -> bool {

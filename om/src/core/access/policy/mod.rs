@@ -1,0 +1,218 @@
+//! S3's access rules: identity, session and bucket policies, S3 ACLs and ownership.
+//!
+//! An operation declares the S3 actions that have the same effect ([`Needs`]), and [`Evaluator`] decides each of them
+//! with `ozone-iam`. A check runs on the rows that the command then changes, so a concurrent rename or a replaced link
+//! cannot separate the decision from its object.
+
+mod bucket_cache;
+mod context;
+mod evaluate;
+mod needs;
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_iam::{Action, Verdict};
+
+pub(crate) use self::bucket_cache::BucketRulesCache;
+pub use self::context::Change;
+pub(crate) use self::evaluate::Evaluator;
+pub use self::needs::{Need, Needs, Scope, Target};
+use super::Subject;
+use crate::core::directories::original::may_be_in_trash;
+use crate::core::{CoreError, NamespaceView};
+
+/// The part of S3's rules that the OM applies to a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Standard {
+    /// A `Deny` or a session policy refuses.
+    DenyOnly,
+    /// In addition, a user with identity policies needs an `Allow`.
+    NeedsAllow,
+    /// An S3 gateway has applied the rules to the request's own paths. Only the OM knows the originals in the trash.
+    OriginalsOnly,
+}
+
+impl Standard {
+    /// Returns the standard for a request that no S3 gateway has evaluated.
+    pub const fn of_request(enforces_acls: bool) -> Self {
+        if enforces_acls { Self::NeedsAllow } else { Self::DenyOnly }
+    }
+}
+
+/// The S3 actions of one request, and everything other than rows that their evaluation needs.
+struct Check {
+    needs: Needs,
+    subject: Subject,
+    buckets: Arc<BucketRulesCache>,
+    standard: Standard,
+}
+
+/// The check of S3's access rules for one request. The default checks nothing.
+///
+/// In its methods, `term` is the leader's term if `view` includes uncommitted rows, and 0 otherwise.
+#[derive(Clone, Default)]
+pub struct Policies(Option<Arc<Check>>);
+
+/// What S3's rules say about a request that they do not refuse.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// Nothing is left for the OM to evaluate, or it confirms the gateway's result.
+    Unchanged,
+    /// The rules allow the request.
+    Allowed,
+    /// No rule applies.
+    Undecided,
+    /// No rule allows the original path, whatever the gateway has found for the path in the trash.
+    Withdrawn,
+}
+
+impl Policies {
+    /// Returns the check of `needs`.
+    ///
+    /// # Errors
+    /// Fails if a path is too long.
+    pub(crate) fn new(
+        needs: Needs,
+        subject: Subject,
+        buckets: &Arc<BucketRulesCache>,
+        standard: Standard,
+    ) -> Result<Self, Error> {
+        needs.check_lengths()?;
+        let standard =
+            if needs.is_filtered && standard == Standard::NeedsAllow { Standard::DenyOnly } else { standard };
+        Ok(Self(Some(Arc::new(Check { needs, subject, buckets: buckets.clone(), standard }))))
+    }
+
+    /// Returns whether there is nothing to check.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Evaluates the request, or the key of a batch whose index is `item`.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the rules refuse it.
+    pub(super) fn evaluate(
+        &self,
+        view: &NamespaceView<'_>,
+        term: u64,
+        item: Option<usize>,
+    ) -> Result<Outcome, CoreError> {
+        let Some(check) = &self.0 else { return Ok(Outcome::Unchanged) };
+        if check.standard != Standard::OriginalsOnly {
+            let Some(evaluator) = check.evaluator(view, term)? else { return Ok(Outcome::Undecided) };
+            return Ok(if check.allows(&evaluator, item)? { Outcome::Allowed } else { Outcome::Undecided });
+        }
+        let needs = item.map_or(&check.needs.grants[..], |index| check.item(index));
+        if needs.iter().any(|(_, target)| may_be_in_trash(target.path()))
+            && let Some(evaluator) = check.evaluator(view, term)?
+            && !check.decide(&evaluator.on_originals(), needs)?
+        {
+            return Ok(Outcome::Withdrawn);
+        }
+        Ok(Outcome::Unchanged)
+    }
+
+    /// Returns whether the rules may let the caller read, at a path that starts with `to`, a part of the tree at `from`
+    /// that they do not let the caller read now.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if they may, and they refuse reading the tree.
+    pub(super) fn exposes(
+        &self,
+        view: &NamespaceView<'_>,
+        term: u64,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<bool, CoreError> {
+        let Some(check) = self.0.as_ref().filter(|it| it.standard != Standard::OriginalsOnly) else { return Ok(false) };
+        let Some(evaluator) = check.evaluator(view, term)? else { return Ok(false) };
+        let read = || (Action::GetObject, Target::Tree(Bytes::copy_from_slice(from)));
+        Ok(evaluator.may_reveal(from, to) && !check.decide(&evaluator, &[read()])?)
+    }
+
+    /// Returns whether a read may include a part that needs a further action. `has_other_grant` tells whether something
+    /// other than these rules allows the read, and so covers what they do not refuse.
+    pub(super) fn covers(
+        &self,
+        view: &NamespaceView<'_>,
+        need: &Need,
+        has_other_grant: impl FnOnce() -> Result<bool, CoreError>,
+    ) -> Result<bool, CoreError> {
+        let Some(check) = &self.0 else { return Ok(true) };
+        let Some(evaluator) = check.evaluator(view, 0)? else { return Ok(true) };
+        let verdict = evaluator.evaluate(need)?;
+        Ok(verdict == Verdict::Allowed || check.refusal(verdict).is_none() && has_other_grant()?)
+    }
+
+    /// Returns whether an S3 gateway evaluates the rules, and so also withholds what they do not allow.
+    pub(super) fn are_at_gateway(&self) -> bool {
+        self.0.as_ref().is_none_or(|check| check.standard == Standard::OriginalsOnly)
+    }
+}
+
+impl Check {
+    fn evaluator<'a>(&'a self, view: &'a NamespaceView<'a>, term: u64) -> Result<Option<Evaluator<'a>>, CoreError> {
+        Evaluator::new(view, term, &self.subject, &self.needs, &self.buckets)
+    }
+
+    fn item(&self, index: usize) -> &[Need] {
+        self.needs.items.get(index).map_or(&[], Vec::as_slice)
+    }
+
+    fn refusal(&self, verdict: Verdict) -> Option<&'static str> {
+        verdict.refusal().filter(|_| self.standard != Standard::DenyOnly || verdict != Verdict::Unmatched)
+    }
+
+    /// Returns whether the rules allow all of `needs`, and fails if they refuse one.
+    fn decide(&self, evaluator: &Evaluator<'_>, needs: &[Need]) -> Result<bool, CoreError> {
+        let mut allows = !needs.is_empty();
+        for need in needs {
+            let verdict = evaluator.evaluate(need)?;
+            if let Some(reason) = self.refusal(verdict) {
+                return Err(evaluator.refuse(need, reason).into());
+            }
+            allows &= verdict == Verdict::Allowed;
+        }
+        Ok(allows)
+    }
+
+    fn allows(&self, evaluator: &Evaluator<'_>, item: Option<usize>) -> Result<bool, CoreError> {
+        if let Some(index) = item {
+            return self.decide(evaluator, self.item(index));
+        }
+        self.decide(evaluator, &self.needs.vetoes)?;
+        // A batch is admitted if one of its keys is. Each key is then decided separately.
+        for needs in &self.needs.items {
+            match self.decide(evaluator, needs) {
+                Ok(true) => return Ok(true),
+                Ok(false) | Err(CoreError::Rejected(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let allows = self.decide(evaluator, &self.needs.grants)?;
+        match self.needs.grants.iter().find(|(action, _)| !allows && evaluator.needs_allow(*action)) {
+            Some(need) => {
+                Err(evaluator.refuse(need, "a policy tests the tags, and no policy allows changing them").into())
+            }
+            None => Ok(allows),
+        }
+    }
+}
+
+impl fmt::Debug for Policies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_empty() { "unchecked" } else { "checked" })
+    }
+}
+
+impl PartialEq for Policies {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+}
+
+impl Eq for Policies {}
