@@ -155,7 +155,7 @@ impl UsageChange {
 /// How to treat an implicit directory when its last entry is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EmptyDirectoryPolicy {
-    /// Remove the directory, because it was never visible to S3 clients.
+    /// Remove the directory unless it has chosen settings, because S3 clients could not see it.
     Remove,
     /// Keep the directory and make it explicit, because filesystem clients could see it.
     Keep,
@@ -524,7 +524,9 @@ impl<'a> Tx<'a> {
             if is_removed || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
                 return Ok(());
             }
-            if policy == EmptyDirectoryPolicy::Keep || self.usage(bucket, directory.id)?.snapshots != 0 {
+            if policy == EmptyDirectoryPolicy::Keep
+                || self.has_chosen_settings(bucket, &ancestors[..depth], &directory.row)?
+            {
                 return self.make_explicit(bucket, &directory.name, &directory.row);
             }
             let location = EntryLocation { name: directory.name.clone(), ancestors: ancestors[..depth].to_vec() };

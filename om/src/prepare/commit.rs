@@ -5,6 +5,7 @@
 
 use ozone_common::Error;
 use ozone_common::acl::Right;
+use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1 as om;
 
 use super::policy::needs::{self, Needs};
@@ -20,6 +21,14 @@ pub(crate) struct Description<'a> {
     pub segments: &'a [om::Segment],
     pub is_plaintext: bool,
     pub origin: i32,
+    /// Whether the request only asks for a directory to exist, as S3 clients do for each one on the way to a key.
+    pub is_bare_marker: bool,
+}
+
+/// Returns whether `meta` has nothing but what S3 clients send with every object.
+fn is_bare(meta: &om::ObjectMeta) -> bool {
+    let is_routine = |name: &String| name == "content-type" || name == STORAGE_CLASS_HEADER;
+    meta.user.is_empty() && meta.tags.is_empty() && meta.acl.is_none() && meta.headers.keys().all(is_routine)
 }
 
 /// An [`Intent`] whose fields are not validated yet.
@@ -46,6 +55,11 @@ impl<'a> Purpose<'a> {
             segments: &request.segments,
             is_plaintext: request.is_plaintext,
             origin: request.origin,
+            is_bare_marker: request.key.ends_with(b"/")
+                && request.length == 0
+                && request.origin() == om::KeyOrigin::Put
+                && replica.is_none()
+                && meta.is_none_or(is_bare),
         };
         match (request.append, request.extends_inline, replica, request.version.as_str()) {
             (false, false, None, version) => Ok(Self::Put { object, version }),
@@ -77,6 +91,9 @@ impl<'a> Purpose<'a> {
     /// Returns the native ACL and POSIX permissions.
     pub fn required_access(self, om::CommitKey { bucket, key, conditions, .. }: &om::CommitKey) -> access::Required {
         match self {
+            Self::Put { object, .. } if object.is_bare_marker => {
+                access::create(bucket, key, Operation::MakeDirectory, object.attributes)
+            }
             Self::Put { object, .. } | Self::Replica { object, .. } => {
                 let replace = !conditions.as_ref().is_some_and(|conditions| conditions.if_absent);
                 access::create(bucket, key, Operation::Create { replace }, object.attributes)

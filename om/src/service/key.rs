@@ -103,7 +103,7 @@ impl<L: Log> KeyService<L> {
 
     /// Validates the description of an object that has `length` stored bytes.
     fn new_object(&self, context: &Context<'_>, object: Description<'_>, length: u64) -> Result<NewObject, Error> {
-        let Description { meta, attributes, segments, is_plaintext, origin } = object;
+        let Description { meta, attributes, segments, is_plaintext, origin, is_bare_marker } = object;
         let encryption = meta.and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), length)?;
         let mut metadata = convert::object_metadata(meta.cloned())?;
@@ -111,7 +111,7 @@ impl<L: Log> KeyService<L> {
         self.encryption.apply_segments(context, &mut metadata.meta, segments.to_vec(), length, is_plaintext)?;
         let is_bucket_owners = meta.is_some_and(|meta| meta.is_bucket_owners);
         let owner = if is_bucket_owners { String::new() } else { context.owner(String::new())? };
-        Ok(NewObject { owner, metadata, event: convert::origin(origin)? })
+        Ok(NewObject { owner, metadata, event: convert::origin(origin)?, is_bare_marker })
     }
 
     pub(super) async fn rewrite_key(&self, context: &Context<'_>, mut request: om::RewriteKey) -> Result<Bytes, Error> {

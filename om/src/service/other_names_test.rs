@@ -4,7 +4,7 @@ use ozone_common::ErrorCode;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 use serde_json::json;
 
-use super::policy_test::{Lake, acl_object, at, bytes, get, lake, put, rename, statement};
+use super::policy_test::{Lake, acl_object, at, bytes, get, lake, put, put_with, rename, statement};
 
 fn mkdir(path: &str, mode: u32) -> Op {
     let attributes = Some(om::Attributes { mode: Some(mode), ..Default::default() });
@@ -83,7 +83,23 @@ async fn a_marker_replaces_a_directorys_metadata_only_with_permission_on_it() {
     let lake = Lake::new(true).await;
     lake.run("alice", put("inbox/")).await.unwrap();
     lake.grant("user:bob:rw", &[""]).await;
-    lake.expect("bob", [(put("inbox/"), false), (mkdir("inbox", 0o755), true), (put("data/"), true)]).await;
+    let marker = |key, name: &str| {
+        put_with(key, om::ObjectMeta { user: [(name.to_owned(), String::new())].into(), ..Default::default() })
+    };
+    let allowed = [put("inbox/"), mkdir("inbox", 0o755), marker("data/", "bobs")];
+    lake.expect("bob", allowed.map(|op| (op, true)).into_iter().chain([(marker("inbox/", "bobs"), false)])).await;
+
+    // A marker without metadata needs only the way to its directory, and changes nothing.
+    lake.enforce_modes(Some(0o755)).await;
+    lake.expect("alice", [marker("inbox/", "hers"), mkdir("closed", 0o700), put("closed/d/")].map(|op| (op, true)))
+        .await;
+    let before = lake.run("alice", get("inbox/")).await.unwrap();
+    let cases = [("inbox/", true), ("open/", true), ("closed/", true), ("closed/d/", false), ("inbox/new/", false)];
+    lake.expect("carol", cases.map(|(key, is_allowed)| (put(key), is_allowed))).await;
+    lake.expect("carol", [(marker("inbox/", "carols"), false)]).await;
+    lake.expect("alice", [(put("inbox/"), true), (get("open/"), true)]).await;
+    assert_eq!(lake.run("alice", get("inbox/")).await.unwrap(), before);
+    lake.0.check_invariants();
 }
 
 #[tokio::test]

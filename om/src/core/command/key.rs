@@ -71,6 +71,8 @@ pub struct NewObject {
     pub metadata: ObjectMetadata,
     /// The event type to report in bucket notifications.
     pub event: EventType,
+    /// Whether the object is a marker without metadata, which leaves an existing directory as it is.
+    pub is_bare_marker: bool,
 }
 
 /// The purpose of a commit. An append has no owner, ACL, tags or lock, so it cannot change those of its key.
@@ -95,7 +97,7 @@ pub enum Intent {
 impl Intent {
     /// Returns the intent of an ordinary PUT.
     pub fn put(owner: &str, metadata: ObjectMetadata) -> Self {
-        Self::Put(NewObject { owner: owner.to_owned(), metadata, event: EventType::Put }, None)
+        Self::Put(NewObject { owner: owner.to_owned(), metadata, event: EventType::Put, is_bare_marker: false }, None)
     }
 
     /// Returns the replication that the writer has requested.

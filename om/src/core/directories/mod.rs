@@ -4,6 +4,7 @@
 pub(super) mod ancestry;
 pub(super) mod cache;
 pub(super) mod children;
+mod chosen;
 pub(crate) mod entries;
 pub(super) mod inherit;
 pub(crate) mod inodes;
@@ -13,6 +14,8 @@ pub(super) mod times;
 pub(crate) mod trash;
 pub(crate) mod tree;
 
+#[cfg(test)]
+mod chosen_test;
 #[cfg(test)]
 mod metadata_test;
 #[cfg(test)]

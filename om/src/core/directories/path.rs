@@ -6,7 +6,7 @@
 //! same order as their full paths.
 //!
 //! A directory that was created only as the ancestor of a key is *implicit*. It is invisible to S3, and it is removed
-//! when S3 deletes its last entry.
+//! when S3 deletes its last entry, unless it has [chosen settings](super::chosen).
 
 use std::sync::Arc;
 

@@ -199,7 +199,6 @@ fn snapshot_covers_only_its_directory_and_follows_renames() {
 #[test]
 fn rejects_deleting_directory_with_snapshots() {
     let fixture = &mut fixture_with_files(&["up/d/a", "other/b", ".Trash/c"]);
-    // The S3 deletes first make the directory implicit and then remove its last key.
     for command in [
         set_snapshottable("up/d", true),
         create_snapshot("up/d/s1"),

@@ -359,14 +359,40 @@ pub(crate) fn put_directory_marker(
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced, ..Default::default() }))
 }
 
-/// Deletes an S3 directory marker. If the directory is not empty, it keeps its contents and becomes implicit.
-pub(crate) fn delete_directory_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<(), CoreError> {
-    if tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty() {
-        tx.remove_entry(bucket, entry)?;
-        return tx.handle_empty_ancestors(bucket, &entry.location.ancestors, EmptyDirectoryPolicy::Remove);
+/// Writes a marker without metadata for an existing directory, which changes no more than [`create_directory`] would.
+pub(crate) fn confirm_directory(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    path: &KeyName,
+    Entry { location, row }: Entry,
+    KeyRow { etag_md5, checksum, .. }: KeyRow,
+) -> Result<Op, CoreError> {
+    if row.implicit {
+        let id = BucketId(bucket.id);
+        // The row may have the metadata of a deleted marker.
+        let old = tx.supersede(id, &location.name, &row)?;
+        let new = KeyRow { implicit: false, etag_md5, checksum, content_type: 0, meta: None, ..old };
+        tx.put_row(id, &location.name, &new)?;
+        tx.enqueue_directory_event(bucket, EventType::Put, path, &new)?;
     }
-    let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.location.name, &entry.row)? };
-    tx.put_row(bucket, &entry.location.name, &row)
+    let KeyRow { generation, modified_ms, implicit, .. } = row;
+    Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: !implicit, ..Default::default() }))
+}
+
+/// Deletes an S3 directory marker, and returns whether it is gone. A directory that is not empty keeps its contents and
+/// becomes implicit. With chosen settings it stays as it is, and a lifecycle rule leaves it even if it is empty.
+pub(crate) fn delete_directory_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<bool, CoreError> {
+    let is_empty = tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty();
+    if (!is_empty || tx.is_expiry) && tx.has_chosen_settings(bucket, &entry.location.ancestors, &entry.row)? {
+        return Ok(false);
+    } else if is_empty {
+        tx.remove_entry(bucket, entry)?;
+        tx.handle_empty_ancestors(bucket, &entry.location.ancestors, EmptyDirectoryPolicy::Remove)?;
+    } else {
+        let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.location.name, &entry.row)? };
+        tx.put_row(bucket, &entry.location.name, &row)?;
+    }
+    Ok(true)
 }
 
 /// Frees at most `limit` entries of the first directory in the delete queue, and adds its subdirectories to the queue.

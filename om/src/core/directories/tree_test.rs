@@ -64,20 +64,24 @@ impl Model {
         self.ids.insert(path.to_vec(), self.next_id);
     }
 
-    /// Gives each new entry the default ACL entries of its parent.
+    /// Returns the ACL that the entry at `path` would get from the default entries of its parent.
+    fn inherited_acl(&self, path: &[u8]) -> Vec<String> {
+        let parent = ancestors(path).next().map_or(0, |parent| self.ids[parent]);
+        let parent_acl = self.acls.get(&parent).into_iter().flatten();
+        let defaults: Vec<String> = parent_acl.filter(|entry| entry.ends_with("[DEFAULT]")).cloned().collect();
+        let mut acl: Vec<String> = defaults.iter().map(|entry| entry.replace("DEFAULT", "ACCESS")).collect();
+        if self.directories.contains_key(path) {
+            acl.extend(defaults);
+        }
+        acl
+    }
+
+    /// Gives each new entry its inherited ACL.
     fn inherit_acls(&mut self) {
         for (path, id) in &self.ids {
-            if self.acls.contains_key(id) {
-                continue;
+            if !self.acls.contains_key(id) {
+                self.acls.insert(*id, self.inherited_acl(path));
             }
-            let parent = ancestors(path).next().map_or(0, |parent| self.ids[parent]);
-            let parent_acl = self.acls.get(&parent).into_iter().flatten();
-            let defaults: Vec<String> = parent_acl.filter(|entry| entry.ends_with("[DEFAULT]")).cloned().collect();
-            let mut acl: Vec<String> = defaults.iter().map(|entry| entry.replace("DEFAULT", "ACCESS")).collect();
-            if self.directories.contains_key(path) {
-                acl.extend(defaults);
-            }
-            self.acls.insert(*id, acl);
         }
     }
 
@@ -121,7 +125,7 @@ impl Model {
                 if self.is_empty(path) {
                     self.directories.remove(path);
                     self.handle_empty_ancestors(path, true);
-                } else {
+                } else if self.acls[&self.ids[path]] == self.inherited_acl(path) {
                     self.directories.insert(path.to_vec(), true);
                 }
             }
@@ -395,8 +399,10 @@ impl Test {
             path => (AclTarget::Key(key_address, name(path), None), self.model.ids.get(path).copied()),
         };
         let expected = id.is_none().then_some(ErrorCode::KeyNotFound);
-        if self.expect("acl", Command::ChangeAcl { object, change }, expected) {
-            self.model.acls.insert(id.unwrap(), acl);
+        if self.expect("acl", Command::ChangeAcl { object, change }, expected)
+            && self.model.acls.insert(id.unwrap(), acl.clone()) != Some(acl)
+        {
+            self.model.directories.entry(path).and_modify(|is_implicit| *is_implicit = false);
         }
     }
 
@@ -442,6 +448,8 @@ impl Test {
                 // The command looks up each key in the state from before the command.
                 let before = self.model.objects();
                 let mut deleted = BTreeSet::new();
+                let mut keys = keys;
+                keys.sort_by_key(|key| (key.ends_with(b"/"), std::cmp::Reverse(key.len())));
                 for key in keys.iter().filter(|key| before.contains(*key)) {
                     if deleted.insert(key) {
                         self.model.delete_as_s3(key);

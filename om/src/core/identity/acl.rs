@@ -682,7 +682,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
             let changed = apply(&mut entries, owner, change)?;
             let reply = acl_info(owner, &entries, changed);
             if changed {
-                let row = KeyRow { acl: entries, ..tx.supersede(id, &entry.location.name, &entry.row)? };
+                let row =
+                    KeyRow { acl: entries, implicit: false, ..tx.supersede(id, &entry.location.name, &entry.row)? };
                 tx.put_row(id, &entry.location.name, &site::access::changed(tx, &bucket, row))?;
             }
             reply

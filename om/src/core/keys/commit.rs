@@ -49,6 +49,7 @@ struct NewVersion {
     existing: Option<KeyRow>,
     row: KeyRow,
     event: EventType,
+    is_bare_marker: bool,
 }
 
 /// Creates or replaces a key, or appends to one.
@@ -107,7 +108,7 @@ impl Target {
         &self,
         tx: &mut Tx<'_>,
         written: Written,
-        NewObject { owner, metadata, event }: NewObject,
+        NewObject { owner, metadata, event, is_bare_marker }: NewObject,
         assigned_id: Option<AssignedId>,
     ) -> Result<NewVersion, CoreError> {
         let Self { bucket, key, conditions } = self;
@@ -144,19 +145,22 @@ impl Target {
             owner,
             ..data
         };
-        Ok(NewVersion { location, existing, row, event })
+        Ok(NewVersion { location, existing, row, event, is_bare_marker })
     }
 
     fn store(
         &self,
         tx: &mut Tx<'_>,
-        NewVersion { location, existing, row, event }: NewVersion,
+        NewVersion { location, existing, row, event, is_bare_marker }: NewVersion,
     ) -> Result<Op, CoreError> {
         let Self { bucket, key, .. } = self;
         if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
             if row.length != 0 {
                 let message = format!("`{key}` is a directory path and cannot contain data");
                 return Err(Error::new(ErrorCode::NotAFile, message).into());
+            }
+            if is_bare_marker && let Some(existing) = existing {
+                return tree::confirm_directory(tx, bucket, key, Entry { location, row: existing }, row);
             }
             tx.enqueue_directory_event(bucket, event, key, &row)?;
             return tree::put_directory_marker(tx, bucket, &location, existing, row);

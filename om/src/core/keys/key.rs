@@ -288,8 +288,9 @@ fn remove(
     let id = BucketId(bucket.id);
     match existing {
         Some(entry) if entry.row.is_subdirectory() => {
-            tree::delete_directory_marker(tx, id, &entry)?;
-            tx.enqueue_deleted_event(bucket, key, &om::KeyDeleted::default(), true)?;
+            if tree::delete_directory_marker(tx, id, &entry)? {
+                tx.enqueue_deleted_event(bucket, key, &om::KeyDeleted::default(), true)?;
+            }
             Ok(om::KeyDeleted::default())
         }
         Some(entry) => {

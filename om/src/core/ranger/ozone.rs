@@ -99,6 +99,10 @@ impl Ranger<'_> {
             _ if changes_access => require(&path, Access::WriteAcl),
             // Ozone asks for one when a key is opened, and for the other when it is committed.
             (Right::Create, Some(Operation::Create { .. })) => require(&path, Access::Write),
+            // Without directories, a marker is an ordinary key.
+            (_, Some(Operation::MakeDirectory)) if bucket.layout() == Layout::ObjectStore => {
+                require(&path, Access::Write)
+            }
             (Right::Write, Some(Operation::RenameTo { .. })) => require(&path, Access::Create),
             _ => Ok(()),
         }

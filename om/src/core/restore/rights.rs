@@ -153,7 +153,9 @@ impl Checks<'_> {
     fn put(&self, row: &KeyRow) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         let meta = self.user.map(|_| om::ObjectMeta { lock: None, ..row.object_meta(true) });
-        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length: row.length, ..Default::default() }))
+        // Unlike a PUT, a copy overwrites a directory's marker even if it has no metadata.
+        let (length, origin) = (row.length, om::KeyOrigin::Copy.into());
+        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() }))
     }
 
     fn delete(&self) -> Checked {
