@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1::{self as om, RangerBinding, RangerService, ranger_service::Finding};
+use ozone_common::ErrorCode;
 use ozone_common::config::TimeSpan;
 use ozone_ranger::{DOCUMENT_MAX, Documents, Engine};
 use serde_json::{Value, json};
@@ -41,18 +42,20 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         tags: Option<PathBuf>,
     },
-    /// Show the version, the age and the buckets of each service
+    /// Show the version, the age and the bound names of each service
     ///
     /// Exits with 5 if the policies of a service may be out of date.
     Status,
-    /// Make a service's policies decide who may use a bucket
+    /// Make a service's policies decide who may use a bucket, or all buckets of a volume
+    ///
+    /// The name stays bound until `unbind`, even if it is deleted and created again.
     Bind {
-        /// Bucket, as /VOLUME/BUCKET
+        /// Bucket or volume, as /VOLUME/BUCKET or /VOLUME
         #[arg(value_parser = address::parser())]
         bucket: Address,
         /// Name of a service in the setting `om.ranger`
         service: String,
-        /// Path of the bucket's root in the policies of an `hdfs` service [default: /]
+        /// Path of the bucket or volume in the policies of an `hdfs` service [default: /]
         #[arg(long)]
         path: Option<String>,
         /// Refuse what no policy of an `hdfs` service allows, instead of letting modes decide
@@ -61,7 +64,7 @@ enum Command {
     },
     /// Let O3's own policies, ACLs and modes decide again
     Unbind {
-        /// Bucket, as /VOLUME/BUCKET
+        /// Bucket or volume, as /VOLUME/BUCKET or /VOLUME
         #[arg(value_parser = address::parser())]
         bucket: Address,
     },
@@ -132,7 +135,7 @@ fn service_text(service: &RangerService) -> String {
         items.into_iter().chain((rest != 0).then(|| format!("and {rest} more"))).map(move |text| (title, text))
     };
     let findings = list("Unsupported", service.findings.iter().map(finding_text).collect(), service.finding_count);
-    render::pairs(fields.chain(list("Bucket", buckets.collect(), service.bucket_count)).chain(findings))
+    render::pairs(fields.chain(list("Bound", buckets.collect(), service.bucket_count)).chain(findings))
 }
 
 fn service_json(service: &RangerService) -> Value {
@@ -161,7 +164,7 @@ fn service_json(service: &RangerService) -> Value {
 
 fn status(cluster: &ClusterArgs, output: Output) -> Result<ExitCode> {
     let om::RangerStatus { services } = cluster.run(Manager::Om, None, async |connection| {
-        Ok(connection.client.get_ranger_status(&connection.context(), om::GetRangerStatus {}).await?)
+        Ok(connection.client.get_ranger_status(&connection.context(), om::GetRangerStatus::default()).await?)
     })?;
     output.show(&Vec::from_iter(services.iter().map(service_json)), || match services.is_empty() {
         true => "the setting om.ranger has no service".to_owned(),
@@ -171,16 +174,33 @@ fn status(cluster: &ClusterArgs, output: Output) -> Result<ExitCode> {
 }
 
 fn bind(cluster: &ClusterArgs, output: Output, address: &Address, binding: Option<RangerBinding>) -> Result<ExitCode> {
-    let target = address.require_bucket()?;
+    let (kind, target) = match address.require_volume() {
+        Ok(volume) => ("volume", om::BucketAddress { volume: volume.to_string(), bucket: String::new() }),
+        Err(_) => ("bucket", address.require_bucket()?),
+    };
     let om::BucketAddress { volume, bucket } = target.clone();
-    let name = format!("/{volume}/{bucket}");
-    let info = cluster.run(Manager::Om, address.om.as_deref(), async |connection| {
-        connection.client.bind_ranger(&connection.context(), om::BindRanger { volume, bucket, binding }).await?;
-        Ok(connection.client.info_bucket(&connection.context(), om::InfoBucket { address: Some(target) }).await?)
+    let name = format!("/{volume}/{bucket}").trim_end_matches('/').to_owned();
+    let in_force = cluster.run(Manager::Om, address.om.as_deref(), async |connection| {
+        let (client, context) = (&connection.client, || connection.context());
+        let info = async || client.info_bucket(&context(), om::InfoBucket { address: Some(target.clone()) }).await;
+        // The OM binds any name, so a mistyped one would leave the real bucket unprotected.
+        match (&binding, bucket.is_empty()) {
+            (None, _) => {}
+            (Some(_), true) => drop(client.info_volume(&context(), om::InfoVolume { volume: volume.clone() }).await?),
+            (Some(_), false) => drop(info().await?),
+        }
+        client.bind_ranger(&context(), om::BindRanger { volume, bucket, binding: binding.clone() }).await?;
+        if target.bucket.is_empty() {
+            return Ok(binding);
+        }
+        match info().await {
+            Err(error) if matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound) => Ok(binding),
+            info => Ok(info?.ranger),
+        }
     })?;
-    output.show(&json!({ "name": name, "ranger": info.ranger.as_ref().map(binding_json) }), || match &info.ranger {
-        Some(binding) => format!("bucket {name} is bound to {}", describe_binding(binding)),
-        None => format!("bucket {name} is not bound"),
+    output.show(&json!({ "name": name, "ranger": in_force.as_ref().map(binding_json) }), || match &in_force {
+        Some(binding) => format!("{kind} {name} is bound to {}", describe_binding(binding)),
+        None => format!("{kind} {name} is not bound"),
     })?;
     Ok(ExitCode::SUCCESS)
 }

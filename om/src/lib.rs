@@ -36,5 +36,7 @@ pub use config::Config;
 pub use prepare::accounts::{account_refusal, is_local_user};
 pub use prepare::site::check_site_rules;
 pub use server::{Handle, check_files, init, init_member, member_config, recover, start};
-pub use service::{check_access_key, check_external_name, check_identity_name, check_name, check_policy};
+pub use service::{
+    check_access_key, check_external_name, check_identity_name, check_name, check_policy, parse_ranger_path,
+};
 pub use tables::restore::mark_restored;

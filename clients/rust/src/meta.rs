@@ -596,7 +596,7 @@ operations! {
     password_login: PasswordLogin => LoginSession(om::LoginSession);
     /// Returns how users can log in. For consoles only.
     get_login_methods: GetLoginMethods => LoginMethods(om::LoginMethods);
-    /// Binds a bucket to a Ranger service, or unbinds it. For admins only.
+    /// Binds the name of a bucket or volume to a Ranger service, or unbinds it. For admins only.
     bind_ranger: BindRanger => Empty(om::Empty);
     /// Returns the state of each Ranger service. For admins only.
     get_ranger_status: GetRangerStatus => RangerStatus(om::RangerStatus);

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import tomllib
 
 from harness.logs import scratch_directory
 from harness.program import assert_failed
@@ -118,3 +119,32 @@ def test_policy_tester_names_the_deciding_policy(testbed, kind):
         verdict = console.call("POST", "/access-tests", user="bob", action="GetObject", bucket=f"{kind}-lake", key=key)
         assert (verdict["allowed"], verdict["rule"]) == (is_allowed, "RANGER")
         assert f"{policy} of the Ranger service `{kind}`" in verdict["detail"]
+
+
+def test_a_name_stays_bound_and_is_declared(testbed):
+    def bound():
+        return [it["name"] for it in testbed.status("ozone")["buckets"] if it["name"].startswith("/pay")]
+
+    def binding(bucket):
+        return json.loads(testbed.ozone("sh", "bucket", "info", "--json", bucket)).get("ranger")
+
+    file = testbed.directory / "bindings.toml"
+    assert_failed(testbed.attempt("ranger", "bind", "/pay", "ozone"), "does not exist")
+    file.write_text('[volumes.pay]\n[buckets."/pay/roll"]\n[ranger."/pay/roll"]\nservice = "ozone"\n')
+    assert "update Ranger binding /pay/roll: unbound -> `ozone`" in testbed.ozone("apply", str(file))
+    assert testbed.ozone("apply", str(file)) == "nothing to change\n"
+    testbed.ozone("sh", "bucket", "delete", "/pay/roll")
+    assert bound() == ["/pay/roll"]
+    exported = tomllib.loads(testbed.attempt("apply", "--export").stdout)["ranger"]
+    assert exported["/pay/roll"] == {"service": "ozone"}
+    assert exported["/s3v/hdfs-lake"] == {"service": "hdfs", "path": "/warehouse"}
+    testbed.ozone("sh", "bucket", "create", "/pay/roll")
+    assert binding("/pay/roll")["service"] == "ozone"
+
+    assert testbed.ozone("ranger", "bind", "/pay", "ozone") == "volume /pay is bound to ozone\n"
+    assert testbed.ozone("ranger", "unbind", "/pay/roll") == "bucket /pay/roll is bound to ozone\n"
+    testbed.ozone("sh", "bucket", "create", "/pay/slips")
+    assert (bound(), binding("/pay/slips")["service"]) == (["/pay"], "ozone")
+    file.write_text('[ranger."/pay"]\nservice = ""\n')
+    testbed.ozone("apply", str(file))
+    assert (bound(), binding("/pay/roll"), binding("/pay/slips")) == ([], None, None)

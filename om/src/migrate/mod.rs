@@ -12,6 +12,7 @@
 
 mod access;
 mod authors;
+mod bindings;
 mod expiry;
 mod inodes;
 pub mod report;
@@ -30,6 +31,7 @@ pub(crate) use self::access::{
     accepted_access, is_accepted, joins_names, keeps_public_entries, steps_before_acceptance,
 };
 pub(crate) use self::authors::{keep_replication_authors, presumed_author};
+pub(crate) use self::bindings::{name_binding, stores_bound_names, unnamed_bindings, update_bound_name};
 pub(crate) use self::inodes::lacks_inode_index;
 pub(crate) use self::statistics::{is_counted, lacks_statistics, statistics_cursor};
 use crate::core::CoreError;
@@ -54,6 +56,8 @@ pub enum Step {
     IndexUploads,
     /// Stores the presumed author of a bucket's rules.
     StoreAuthor(BucketId, SettingKind),
+    /// Gives a bucket's binding to Ranger to its name.
+    NameBinding(BucketId),
     /// Stores the public access block under which a bucket's public ACL entries keep working.
     KeepPublicEntries(BucketId),
     /// Records that an admin has accepted the current access rules.
@@ -72,6 +76,7 @@ impl Step {
             Self::IndexRules(id) => of_bucket(id, &|row| expiry::has_unindexed_rules(view, row)),
             Self::IndexUploads => expiry::has_unindexed_uploads(view),
             Self::StoreAuthor(id, kind) => authors::is_missing(view, id, kind),
+            Self::NameBinding(id) => of_bucket(id, &|row| Ok(bindings::unnamed(view, row)?.is_some())),
             Self::KeepPublicEntries(id) => of_bucket(id, &|row| keeps_public_entries(view, row)),
             Self::AcceptAccess => Ok(!is_accepted(view)?),
         }
@@ -114,6 +119,7 @@ pub(crate) fn pending(view: &dyn Read, is_final: bool) -> Result<Vec<Step>, Core
         let row = row?;
         let id = BucketId(row.id);
         steps.extend(expiry::has_unindexed_rules(view, &row)?.then_some(Step::IndexRules(id)));
+        steps.extend((is_final && bindings::unnamed(view, &row)?.is_some()).then_some(Step::NameBinding(id)));
         scans.extend(lacks_inode_index(&row).then_some(Step::IndexInodes(id)));
         scans.extend(lacks_statistics(&row).then_some(Step::CountKeys(id)));
     }
@@ -136,6 +142,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, step: Step) -> Result<Op, CoreError> {
         Step::IndexRules(id) => expiry::index_rules(tx, id)?,
         Step::IndexUploads => expiry::index_uploads(tx)?,
         Step::StoreAuthor(id, kind) => authors::store(tx, id, kind)?,
+        Step::NameBinding(id) => drop(bucket::by_id(tx.view, id)?.map(|row| name_binding(tx, &row)).transpose()?),
         Step::KeepPublicEntries(id) => access::store_open_acl_flags(tx, id)?,
     }
     Ok(empty_response())

@@ -412,7 +412,7 @@ pub(super) fn samples() -> Vec<Op> {
             ..Default::default()
         }),
         Op::GetLoginMethods(om::GetLoginMethods {}),
-        Op::GetRangerStatus(om::GetRangerStatus {}),
+        Op::GetRangerStatus(om::GetRangerStatus::default()),
         Op::BindRanger(om::BindRanger {
             volume: "s3v".into(),
             bucket: "bucket".into(),

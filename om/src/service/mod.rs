@@ -132,6 +132,7 @@ pub(crate) use self::parts::{
     Om, SiteService, UserService, WorkService,
 };
 use self::ranger::RangerAudit;
+pub use self::ranger::parse_ranger_path;
 pub(crate) use self::read_placement::run_blocking;
 pub use self::secret::check_name;
 pub(crate) use self::shared::Shared;
@@ -397,7 +398,7 @@ impl<L: Log> Om<L> {
             Op::PasswordLogin(request) => self.users.password_login(request).boxed(),
             Op::GetLoginMethods(_) => async move { Ok(self.users.login_methods()) }.boxed(),
             Op::BindRanger(request) => self.access.bind_ranger(context, request).boxed(),
-            Op::GetRangerStatus(_) => self.access.ranger_status().boxed(),
+            Op::GetRangerStatus(request) => self.access.ranger_status(request).boxed(),
             Op::IssueToken(request) => self.users.issue_token(context, request).boxed(),
             Op::RenewToken(request) => self.users.renew_token(context, request).boxed(),
             Op::CancelToken(request) => self.users.cancel_token(context, request).boxed(),

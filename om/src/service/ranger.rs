@@ -4,21 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_common::telemetry::audit_json;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op, ranger_service};
 use ozone_ranger::Event;
 
 use super::{AccessService, Context, reply};
-use crate::core::command::Command;
-use crate::core::ranger::{RangerCommand, bound_buckets};
+use crate::core::buckets::binding;
+use crate::core::command::{BoundName, Command, RangerCommand};
 use crate::log::Log;
-use crate::prepare::convert;
 use crate::prepare::operations::Action;
 use crate::tables::ranger;
 
-/// LIMIT: findings, and buckets, that the status lists for one service.
+/// LIMIT: findings, and bound names, that the status lists for one service.
 const LISTED_MAX: usize = 1000;
 
 static HOST: LazyLock<String> = LazyLock::new(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
@@ -42,7 +41,10 @@ const fn hdfs_name(action: Action) -> &'static str {
 }
 
 /// Returns an absolute path without a slash at its end, or nothing if `text` is empty.
-fn parse_root(text: &str) -> Result<String, Error> {
+///
+/// # Errors
+/// `InvalidArgument` for any other text.
+pub fn parse_ranger_path(text: &str) -> Result<String, Error> {
     let path = text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(text);
     let is_name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(char::is_control);
     let is_absolute = path.strip_prefix('/').is_some_and(|rest| rest.is_empty() || rest.split('/').all(is_name));
@@ -55,21 +57,36 @@ fn parse_root(text: &str) -> Result<String, Error> {
 impl<L: Log> AccessService<L> {
     pub(super) async fn bind_ranger(&self, context: &Context<'_>, request: om::BindRanger) -> Result<Bytes, Error> {
         let om::BindRanger { volume, bucket, binding } = request;
-        let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
+        let name = BoundName::new(&volume, &bucket)?;
+        if let Some(om::RangerBinding { service, .. }) = &binding {
+            self.require_first_download(service).await?;
+        }
         let binding = match binding {
-            Some(binding) => Some(om::RangerBinding { path: parse_root(&binding.path)?, ..binding }),
+            Some(binding) => Some(om::RangerBinding { path: parse_ranger_path(&binding.path)?, ..binding }),
             None => None,
         };
-        self.shared.propose_change(context, Command::Ranger(RangerCommand::Bind(address, binding))).await
+        self.shared.propose_change(context, Command::Ranger(RangerCommand::Bind(name, binding))).await
     }
 
-    pub(super) async fn ranger_status(&self) -> Result<Bytes, Error> {
+    /// Makes the caller retry while a service's first download runs, as it does when a new cluster applies its file.
+    async fn require_first_download(&self, service: &str) -> Result<(), Error> {
+        self.shared.log.require_leader().await?;
+        let polled = self.shared.ranger.polled(service);
+        let row = ranger::get(&self.shared.log.view(), service).map_err(|error| crate::error::store(&error))?;
+        if row.is_none() && polled.error.is_empty() && self.shared.config.ranger.contains_key(service) {
+            let text = format!("the OM has yet to get the policies of the Ranger service `{service}`");
+            return Err(Error::new(ErrorCode::Unavailable, text));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn ranger_status(&self, request: om::GetRangerStatus) -> Result<Bytes, Error> {
         // Only the leader polls the sources, and so knows their errors.
         self.shared.log.require_leader().await?;
-        let (rows, bound) = self.shared.read_blocking(|view| Ok((ranger::all(view)?, bound_buckets(view)?))).await?;
+        let (rows, bound) = self.shared.read_blocking(|view| Ok((ranger::all(view)?, binding::all(view)?))).await?;
         let configured = &self.shared.config.ranger;
         let names = configured.keys().chain(rows.iter().map(|(name, _)| name));
-        let names = BTreeSet::from_iter(names.chain(bound.iter().map(|(_, binding)| &binding.service)));
+        let names = BTreeSet::from_iter(names.chain(bound.values().map(|binding| &binding.service)));
         let describe = |name: &String| {
             let row = rows.iter().find(|(stored, _)| stored == name).map(|(_, row)| row);
             let engine = row.and_then(|row| self.shared.ranger.engine(&row.digest));
@@ -89,8 +106,8 @@ impl<L: Log> AccessService<L> {
                 feature: format!("{:.255}", it.feature),
                 effect: it.effect.to_string(),
             };
-            let buckets = bound.iter().filter(|(_, binding)| binding.service == *name);
-            let bucket = |(name, binding): &(String, om::RangerBinding)| ranger_service::Bucket {
+            let buckets = bound.iter().filter(|(bound, binding)| binding.service == *name && **bound > request.after);
+            let bucket = |(name, binding): (&String, &om::RangerBinding)| ranger_service::Bucket {
                 name: name.clone(),
                 binding: Some(binding.clone()),
             };
@@ -142,10 +159,10 @@ mod tests {
     #[test]
     fn a_root_is_an_absolute_path() {
         for (text, root) in [("", ""), ("/", "/"), ("/a b/c/", "/a b/c")] {
-            assert_eq!(parse_root(text).unwrap(), root);
+            assert_eq!(parse_ranger_path(text).unwrap(), root);
         }
         for text in ["a", "/a//b", "/a/../b", "/a//", "hdfs://nn/a", "/a\n"] {
-            assert!(parse_root(text).is_err(), "{text}");
+            assert!(parse_ranger_path(text).is_err(), "{text}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests buckets that are bound to Ranger, with policies from a file. `ozone-ranger` tests the policies themselves.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ozone_common::ErrorCode;
@@ -13,10 +14,11 @@ use super::policy_test::{Lake, at, bytes, get, lake, put, remove, rename, settin
 use super::service_test::{gateway, setup};
 use crate::RangerSource;
 use crate::background::ranger::Service;
+use crate::core::command::Command;
 use crate::core::permissions::TREE_PATHS_MAX;
 use crate::log::Log;
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::{encode, ranger};
+use crate::tables::{LAYOUT, LAYOUT_FLOOR, encode, ranger};
 
 const RWX: &str = "read write execute";
 const OZONE_ALL: &str = "read write create list delete";
@@ -110,7 +112,7 @@ impl Bound {
 
     async fn status(&self) -> om::RangerService {
         let Ok(Reply::RangerStatus(mut status)) =
-            self.lake.run("root", Op::GetRangerStatus(om::GetRangerStatus {})).await
+            self.lake.run("root", Op::GetRangerStatus(om::GetRangerStatus::default())).await
         else {
             panic!()
         };
@@ -516,6 +518,102 @@ async fn a_service_without_settings_keeps_its_policies_while_a_bucket_is_bound()
     bound.lake.expect("bob", [(get("open/a"), true)]).await;
     assert_eq!(ranger::all(&bound.lake.0.om.shared.log.view()).unwrap(), []);
     assert_eq!(bound.lake.run("root", bind("", false)).await.unwrap_err().code, ErrorCode::PreconditionFailed);
+}
+
+fn bind_name(bucket: &str, path: Option<&str>) -> Op {
+    let binding =
+        path.map(|path| om::RangerBinding { service: "site".into(), path: path.into(), ignores_modes: false });
+    Op::BindRanger(om::BindRanger { volume: "s3v".into(), bucket: bucket.into(), binding })
+}
+
+fn delete_bucket(name: &str) -> Op {
+    Op::DeleteBucket(om::DeleteBucket { address: at("s3v", name) })
+}
+
+impl Bound {
+    /// Returns the bound names, and `BUCKET:PATH` for each bound bucket.
+    async fn bindings(&self) -> [String; 2] {
+        let list = Op::ListBuckets(om::ListBuckets { volume: "s3v".into(), ..Default::default() });
+        let Ok(Reply::Buckets(page)) = self.lake.run("root", list).await else { panic!() };
+        let describe = |info: om::BucketInfo| Some(format!("{}:{}", info.address?.bucket, info.ranger?.path));
+        let names = Vec::from_iter(self.status().await.buckets.into_iter().map(|bound| bound.name));
+        [names.join(" "), Vec::from_iter(page.buckets.into_iter().filter_map(describe)).join(" ")]
+    }
+
+    async fn assert_refused(&self, op: Op, reason: &str) {
+        let error = self.lake.run("root", op).await.unwrap_err();
+        assert!(error.code == ErrorCode::PreconditionFailed && error.message.contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn only_unbind_ends_the_binding_of_a_name() {
+    let bound = Bound::new("hdfs", &[deny("alice", RWX, "/open")]).await;
+    let run = async |op| drop(bound.lake.run("root", op).await.unwrap());
+    for op in [remove("open", false), remove("data", false), delete_bucket("lake")] {
+        run(op).await;
+    }
+    assert_eq!(bound.bindings().await, ["/s3v/lake", ""]);
+    let create = |source| Op::CreateBucket(om::CreateBucket { address: lake(), source, ..Default::default() });
+    bound.assert_refused(create(None), "needs a bucket with directories").await;
+    bound.assert_refused(create(at("s3v", "other")), "it is a link").await;
+    bound.lake.create(lake(), None).await;
+    run(put("open/a")).await;
+    bound.lake.expect("alice", [(get("open/a"), false), (put("data/b"), true)]).await;
+
+    // A volume's binding covers the buckets without their own, present and future.
+    bound.lake.create(at("s3v", "old"), None).await;
+    bound.lake.create(at("s3v", "link"), lake()).await;
+    run(bind_name("", Some("/all"))).await;
+    bound.lake.create(at("s3v", "new"), None).await;
+    assert_eq!(bound.bindings().await, ["/s3v /s3v/lake", "lake:/ new:/all/new old:/all/old"]);
+    let after = Op::GetRangerStatus(om::GetRangerStatus { after: "/s3v".into() });
+    let Ok(Reply::RangerStatus(rest)) = bound.lake.run("root", after).await else { panic!() };
+    assert_eq!((rest.services[0].bucket_count, &*rest.services[0].buckets[0].name), (1, "/s3v/lake"));
+    bound.assert_refused(bind_name("old", None), "unbind `/s3v`").await;
+    for op in [bind_name("lake", None), bind_name("old", Some("/own")), bind_name("", Some(""))] {
+        run(op).await;
+    }
+    assert_eq!(bound.bindings().await, ["/s3v /s3v/old", "lake:/lake new:/new old:/own"]);
+    for op in [bind_name("", None), delete_bucket("old"), bind_name("old", None)] {
+        run(op).await;
+    }
+    assert_eq!(bound.bindings().await, ["", ""]);
+    assert_eq!(bound.lake.run("root", bind_name("old", None)).await.unwrap_err().code, ErrorCode::BucketNotFound);
+    bound.lake.0.check_invariants();
+}
+
+#[tokio::test]
+async fn a_binding_of_the_previous_layout_goes_to_its_name() {
+    let bound = Bound::new("hdfs", &[]).await;
+    let (shared, run) = (&bound.lake.0.om.shared, async |op| drop(bound.lake.run("root", op).await.unwrap()));
+    let stored = || {
+        ozone_kvstore::Read::scan_prefix(&shared.log.view(), ranger::BINDINGS, b"", std::ops::Bound::Unbounded)
+            .unwrap()
+            .count()
+    };
+    run(bind_name("lake", None)).await;
+    shared.log.layout.store(LAYOUT_FLOOR, Ordering::SeqCst);
+    for name in ["lake", "gone", "kept"] {
+        if name != "lake" {
+            bound.lake.create(at("s3v", name), None).await;
+        }
+        run(bind_name(name, Some(""))).await;
+    }
+    for op in [delete_bucket("gone"), bind_name("", Some("")), bind_name("future", Some(""))] {
+        bound.assert_refused(op, "before the upgrade is finalized").await;
+    }
+    assert_eq!((bound.bindings().await[0].as_str(), stored()), ("/s3v/gone /s3v/kept /s3v/lake", 0));
+
+    // Requests need not wait for the migration.
+    shared.log.layout.store(LAYOUT, Ordering::SeqCst);
+    run(delete_bucket("gone")).await;
+    let step = crate::migrate::pending(&shared.log.view(), true).unwrap()[0];
+    shared.log.propose_internal(Command::Migrate(step)).await.unwrap();
+    assert_eq!(stored(), 2);
+    run(bind_name("", Some("/all"))).await;
+    assert_eq!(bound.bindings().await, ["/s3v /s3v/gone /s3v/kept /s3v/lake", "kept:/ lake:/"]);
+    assert_eq!((crate::migrate::pending(&shared.log.view(), true).unwrap(), stored()), (vec![], 4));
 }
 
 #[tokio::test]

@@ -91,7 +91,7 @@ async fn a_follower_redirects_the_calls_that_use_the_leaders_memory() {
         (worker(1), Op::ReportWork(om::ReportWork::default())),
         (client(2, "root"), Op::GetBucketWork(om::GetBucketWork { bucket: address() })),
         (client(2, "root"), Op::GetWorkSummary(om::GetWorkSummary {})),
-        (client(2, "root"), Op::GetRangerStatus(om::GetRangerStatus {})),
+        (client(2, "root"), Op::GetRangerStatus(om::GetRangerStatus::default())),
         (client(2, "root"), Op::RenewRead(om::RenewRead::default())),
         (client(2, "root"), Op::RecoverLease(om::RecoverLease { bucket: address(), path: "log".into() })),
         (client(2, "root"), Op::ListUsers(om::ListUsers::default())),

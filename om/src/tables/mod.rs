@@ -110,6 +110,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (identity::POLICIES, TableOptions::Rows),
     (ranger::TABLE, TableOptions::Resident),
     (ranger::CHUNKS, TableOptions::Rows),
+    (ranger::BINDINGS, TableOptions::Rows),
     (usage::TABLE, TableOptions::Listing),
     (meta::TABLE, TableOptions::Resident),
 ];

@@ -1,7 +1,8 @@
-//! The documents that were downloaded from Apache Ranger.
+//! The documents that were downloaded from Apache Ranger, and the names that are bound to its services.
 //!
 //! - `ranger`: service name → [`ServiceRow`].
 //! - `ranger_chunk`: service name ‖ 0 ‖ digest ‖ index as `u32` → a part of the [`Documents`], compressed with DEFLATE.
+//! - `ranger_binding`: `/VOLUME` or `/VOLUME/BUCKET` → [`RangerBinding`].
 //!
 //! Names contain no 0 byte. A version is stored under its own digest before the service's row names it, so a reader
 //! never sees a part of one.
@@ -10,11 +11,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_kvstore::{Direction, Read, Result, Table};
+use ozone_proto::om::v1::RangerBinding;
 
 /// The table of services.
 pub const TABLE: Table = Table("ranger");
 /// The table of their documents.
 pub const CHUNKS: Table = Table("ranger_chunk");
+/// The table of bound names.
+pub const BINDINGS: Table = Table("ranger_binding");
 
 /// The version of a service that is in force. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -50,6 +54,11 @@ pub struct Documents {
 /// Reads the row of a service.
 pub fn get(view: &dyn Read, service: &str) -> Result<Option<ServiceRow>> {
     super::get(view, TABLE, service.as_bytes())
+}
+
+/// Reads the binding of a name.
+pub fn binding(view: &dyn Read, name: &str) -> Result<Option<RangerBinding>> {
+    super::get(view, BINDINGS, name.as_bytes())
 }
 
 /// Reads the rows of all services, with their names.

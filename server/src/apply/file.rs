@@ -17,6 +17,7 @@ use ozone_s3_gateway::documents::{
 use serde::{Deserialize, Deserializer, de};
 
 use super::acls::Acl;
+use super::bindings::BindingEntry;
 use super::documents::{Declared, Documents};
 use super::keys::KeyEntry;
 use super::s3_access::{BlockEntry, parse_ownership, parse_s3_acl};
@@ -47,6 +48,8 @@ pub struct Declarations {
     pub(super) volumes: BTreeMap<String, Volume>,
     /// The buckets, by paths of the form `/VOLUME/BUCKET`.
     pub(super) buckets: BTreeMap<String, Bucket>,
+    /// The bindings to Ranger, by `/VOLUME` or `/VOLUME/BUCKET`.
+    pub(super) bindings: BTreeMap<String, om::BindRanger>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -114,6 +117,7 @@ struct File {
     remotes: BTreeMap<String, RemoteEntry>,
     volumes: BTreeMap<String, Volume>,
     buckets: BTreeMap<String, BucketEntry>,
+    ranger: BTreeMap<String, BindingEntry>,
 }
 
 #[derive(Deserialize)]
@@ -191,9 +195,10 @@ impl Declarations {
 
     /// Returns whether the file declares nothing.
     pub fn is_empty(&self) -> bool {
-        let Self { policies, users, groups, access_keys, expiries, tenants, remotes, volumes, buckets } = self;
+        let Self { policies, users, groups, access_keys, expiries, tenants, remotes, volumes, buckets, bindings } =
+            self;
         let identities = policies.len() + users.len() + groups.len() + access_keys.len() + expiries.len();
-        identities + tenants.len() + remotes.len() + volumes.len() + buckets.len() == 0
+        identities + tenants.len() + remotes.len() + volumes.len() + buckets.len() + bindings.len() == 0
     }
 
     /// Returns whether a bucket's lifecycle rules need [`super::Target::storage_classes`].
@@ -251,6 +256,10 @@ impl Declarations {
             if all.buckets.insert(full_name, bucket).is_some() {
                 return Err(within("buckets", &name, Error::invalid("the bucket is declared twice")));
             }
+        }
+        for (name, entry) in file.ranger {
+            let request = entry.resolve(&name).map_err(|error| within("ranger", &name, error))?;
+            all.bindings.insert(name, request);
         }
         Ok(all)
     }

@@ -1,10 +1,11 @@
-//! Makes a cluster's volumes, buckets, tenants, users, groups, access keys, policies and remotes match a file that
-//! declares them.
+//! Makes a cluster's volumes, buckets, tenants, users, groups, access keys, policies, remotes and bindings to Ranger
+//! match a file that declares them.
 //!
 //! `file` parses and validates the file, `plan` compares it with the cluster, and this module sends the changes.
 //! Nothing that the file omits is changed or deleted. `export` writes such a file from a cluster.
 
 mod acls;
+mod bindings;
 mod buckets;
 mod documents;
 mod export;
@@ -21,6 +22,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use ozone_client::proto::om::v1::BindRanger;
 use ozone_client::{CallContext, Client};
 use ozone_common::{Error, ErrorCode, Result};
 
@@ -64,7 +66,12 @@ impl Declarations {
         planner.access_keys(self, &assigned).await?;
         planner.remotes(self).await?;
         planner.volumes(self, &buckets, Stage::BeforeBuckets).await?;
+        // ORDER: a new bucket is never unbound, and an existing one has its declared permissions before it changes.
+        let bound = if self.bindings.is_empty() { BTreeMap::new() } else { bindings::read(target).await? };
+        let is_early = |name: &str, request: &BindRanger| request.binding.is_some() && !buckets.contains_key(name);
+        planner.bindings(self, &bound, is_early);
         planner.buckets(self, &buckets).await?;
+        planner.bindings(self, &bound, |name, request| !is_early(name, request));
         planner.volumes(self, &buckets, Stage::AfterBuckets).await?;
         // ORDER: the rules come last, so that an unreachable remote holds back no other kind of change.
         for (path, bucket) in &self.buckets {
@@ -123,6 +130,7 @@ async fn send(target: Target<'_>, request: Request) -> Result<()> {
         Request::UpdateBucket(request) => client.update_bucket(ctx, request).await.map(drop),
         Request::SetReplication(request) => client.set_bucket_replication(ctx, request).await.map(drop),
         Request::SetSchedule(request) => client.set_snapshot_schedule(ctx, request).await.map(drop),
+        Request::BindRanger(request) => client.bind_ranger(ctx, request).await.map(drop),
         Request::PutRemote(request) => client.put_remote(ctx, request).await.map(drop),
         Request::PutSetting(request) => client.put_setting(ctx, request).await.map(drop),
     }

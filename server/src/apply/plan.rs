@@ -26,6 +26,7 @@ pub(super) enum Request {
     UpdateBucket(om::UpdateBucket),
     SetReplication(om::SetBucketReplication),
     SetSchedule(om::SetSnapshotSchedule),
+    BindRanger(om::BindRanger),
     PutRemote(om::PutRemote),
     PutSetting(om::PutSetting),
 }

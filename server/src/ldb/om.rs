@@ -259,6 +259,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         deleted::DIRECTORIES => ("sequence", message::<deleted::DeletedDirectoryRow>),
         pinned::TABLE => ("owner freed born", message::<pinned::PinnedRow>),
         ranger::TABLE => ("", message::<ranger::ServiceRow>),
+        ranger::BINDINGS => ("", message::<RangerBinding>),
         ranger::CHUNKS => ("", |value| Ok(Some(json!({ "length": value.len() })))),
         secret::TABLE => ("", message::<secret::SecretRow>),
         delegation::TABLE => ("", message::<delegation::TokenRow>),

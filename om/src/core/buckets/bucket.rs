@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::admin_quota::QuotaRights;
-use super::{controls, job, quota, volume};
+use super::{binding, controls, job, quota, volume};
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
 use crate::core::event::{queue, rules};
 use crate::core::identity::acl;
@@ -17,6 +17,7 @@ use crate::core::snapshots::schedule;
 use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, Hint, ShardMap, cluster_pair, restore};
+use crate::migrate;
 use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
 use crate::tables::key::AttributesRow;
 use crate::tables::meta::{self, GlobalCounter};
@@ -90,6 +91,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         has_notifications: !rules::parse(notification.map(|(_, document)| document))?.is_empty(),
         ..BucketRow::default()
     };
+    row.ranger = binding::of_new_bucket(tx.view, &create.address, &row)?;
     let rights = QuotaRights::on_bucket(tx.view, &tx.caller, volume_name.as_str(), &row)?;
     change_quotas(&rights, &mut row, Some(create.quota.bytes), Some(create.quota.names))?;
     if row.link.is_none() && controls::initial_block(tx.view, create)?.block_public_acls {
@@ -221,12 +223,13 @@ pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
     }
 }
 
-/// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered.
+/// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered, and
+/// its name stays bound to Ranger.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
     schedule::check_change(&tx.caller, row.snapshot_schedule.as_ref(), format_args!("bucket `{address}`"))?;
-    // Its owner could otherwise create it again without the binding.
+    // A policy for all keys covers the bucket too, so everyone who may delete them could otherwise delete it.
     if row.ranger.is_some() && !tx.caller.admin {
         let text = format!("only an admin can delete bucket `{address}`, because it is bound to Ranger");
         return Err(Error::new(ErrorCode::PermissionDenied, text).into());
@@ -258,6 +261,10 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         for kind in job::KINDS.into_iter().filter(|kind| *kind != SettingKind::SiteRules || !is_shared) {
             job::check_change(tx.view, &tx.caller, id, kind)?;
         }
+    }
+    // The name of a pair's replica is bound as the primary says.
+    if !(is_shared && row.is_read_only()) {
+        migrate::name_binding(tx, &row)?;
     }
     if concealed != 0 || row.last_snapshot != 0 {
         return leftovers::set_aside(tx, Site::get(tx.view, id)?).map(|()| empty_response());

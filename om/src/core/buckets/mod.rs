@@ -1,6 +1,7 @@
 //! Volumes and buckets: creation, properties, links, quotas, settings and shard assignment.
 
 pub(super) mod admin_quota;
+pub(crate) mod binding;
 pub(super) mod bucket;
 pub(crate) mod controls;
 pub(crate) mod job;

@@ -18,6 +18,7 @@ use crate::core::site::leftovers::{holds_nothing, set_aside};
 use crate::core::site::roles::{self, Scan};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, Hint};
+use crate::migrate;
 use crate::tables::acl::{self, PrefixRow};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
 use crate::tables::cluster_pair::{ClusterRow, SharedRow, shared};
@@ -114,6 +115,10 @@ pub(super) fn put(
         tags: new.tags.iter().map(|tag| Pair { name: tag.name.clone(), value: tag.value.clone() }).collect(),
         ..old.clone()
     })?;
+    // This cluster may have given the binding to the name before the primary could.
+    if old.ranger != new.ranger && shared(tx.view, &Kind::Binding.name(path))?.is_none() {
+        migrate::update_bound_name(tx, path, new.ranger.as_ref())?;
+    }
     tx.hints.push(Hint::Schedules(Some(id)));
     bucket::delete_prefixes(tx, &old);
     for prefix in &new.prefixes {

@@ -13,14 +13,14 @@ use ozone_proto::site::PAIR_USER;
 
 use crate::core::CoreError;
 use crate::core::buckets::setting;
-use crate::core::command::Address;
+use crate::core::command::{Address, BoundName};
 use crate::core::identity::tenant;
 use crate::core::site::{Site, digests::Hash};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::cluster_pair::{ClusterRow, shared};
 use crate::tables::identity::{self, IdentityKind};
-use crate::tables::{self, decode, secret, volume};
+use crate::tables::{self, decode, ranger, secret, volume};
 
 /// The kinds of definitions. Each refers only to earlier ones, and its digit starts its names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,16 +31,18 @@ pub(crate) enum Kind {
     User,
     Key,
     Bucket,
+    Binding,
 }
 
 /// Each kind with its name in messages, its table, and the prefix of its rows there.
-const KINDS: [(Kind, &str, Table, &[u8]); 6] = [
+const KINDS: [(Kind, &str, Table, &[u8]); 7] = [
     (Kind::Policy, "policy", identity::POLICIES, b""),
     (Kind::Group, "group", identity::TABLE, b"g"),
     (Kind::Volume, "volume", volume::TABLE, b""),
     (Kind::User, "user", identity::TABLE, b"u"),
     (Kind::Key, "access key", secret::TABLE, b""),
     (Kind::Bucket, "bucket", bucket::TABLE, b""),
+    (Kind::Binding, "Ranger binding", ranger::BINDINGS, b""),
 ];
 
 impl Kind {
@@ -64,6 +66,13 @@ pub(crate) fn describe(name: &str) -> String {
 pub(super) fn address(path: &str) -> Result<Address, Error> {
     let (volume, bucket) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Ok(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(bucket)? })
+}
+
+/// Parses the name of a binding, which is `/VOLUME` or `/VOLUME/BUCKET`.
+pub(super) fn bound_name(path: &str) -> Result<BoundName, Error> {
+    let names = path.trim_start_matches('/');
+    let (volume, bucket) = names.split_once('/').unwrap_or((names, ""));
+    BoundName::new(volume, bucket)
 }
 
 pub(crate) fn hash(value: Option<&Value>) -> u64 {
@@ -177,6 +186,7 @@ pub(crate) fn read(view: &dyn Read, name: &str) -> Result<Option<Value>, CoreErr
             Value::Key(om::SharedKey { user: row.owner(own).to_owned(), created_ms, expires_ms })
         }),
         (Kind::Bucket, own) => bucket_row(view, own)?.map(|row| read_bucket(view, row)).transpose()?,
+        (Kind::Binding, own) => ranger::binding(view, own)?.map(Value::Ranger),
     })
 }
 
@@ -188,7 +198,7 @@ pub(crate) fn read_hash(view: &dyn Read, name: &str) -> Result<u64, CoreError> {
 fn references(view: &dyn Read, name: &str, value: &Value) -> Result<Vec<String>, CoreError> {
     let own = Kind::split(name)?.1;
     let mut names = match value {
-        Value::Policy(_) | Value::Volume(_) => Vec::new(),
+        Value::Policy(_) | Value::Volume(_) | Value::Ranger(_) => Vec::new(),
         Value::Key(key) => vec![Kind::User.name(&key.user)],
         Value::Bucket(_) => vec![Kind::Volume.name(address(own)?.volume.as_str())],
         Value::Identity(identity) => {
@@ -244,7 +254,7 @@ pub(crate) fn owner_of(value: Option<&Value>) -> Option<&str> {
 /// Returns the path of a volume or bucket, or of the tenant to which a user or key belongs.
 pub(super) fn path_of(name: &str, value: Option<&Value>) -> Option<String> {
     match Kind::split(name).ok()? {
-        (Kind::Bucket, path) => Some(path.to_owned()),
+        (Kind::Bucket | Kind::Binding, path) => Some(path.to_owned()),
         (Kind::Volume, own) => Some(format!("/{own}")),
         _ => user_of(name, value).and_then(tenant::tenant_of).map(|tenant| format!("/{tenant}")),
     }

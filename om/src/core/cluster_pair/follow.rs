@@ -13,7 +13,7 @@ use ozone_proto::site::PAIR_USER;
 
 use super::definition::{self, Kind};
 use super::{Received, bucket, refusal};
-use crate::core::buckets::{quota, volume as volumes};
+use crate::core::buckets::{binding, quota, volume as volumes};
 use crate::core::identity::{credentials, policy, tenant};
 use crate::core::site::Site;
 use crate::core::transaction::Tx;
@@ -201,6 +201,8 @@ pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> 
         (Kind::Volume, Some(Value::Volume(volume))) => put_volume(tx, &VolumeName::new(own)?, volume)?,
         _ if hash == own_hash => {}
         (Kind::Volume, None) => remove_volume(tx, &VolumeName::new(own)?)?,
+        (Kind::Binding, Some(Value::Ranger(new))) => binding::follow(tx, &definition::bound_name(own)?, Some(new))?,
+        (Kind::Binding, None) => binding::follow(tx, &definition::bound_name(own)?, None)?,
         (Kind::Policy, Some(Value::Policy(document))) => drop(policy::put_policy(tx, own, Some(document))?),
         (Kind::Policy, None) => drop(policy::put_policy(tx, own, None)?),
         (Kind::Group, Some(Value::Identity(group))) => put_identity(tx, IdentityKind::Group, own, None, group)?,

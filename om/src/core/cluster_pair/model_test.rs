@@ -40,6 +40,13 @@ impl Cluster {
             .run(Command::Site(SiteCommand::PutRemote(Box::new(RemoteRow { remote, ..Default::default() }))))
             .unwrap();
         cluster.change(Change::Pair(Pair { remote: "other".into(), is_replica, ..Default::default() })).unwrap();
+        let (service, digest) = (|| "site".to_owned(), || "d".into());
+        for command in [
+            RangerCommand::PutChunk { service: service(), digest: digest(), index: 0, data: digest() },
+            RangerCommand::Activate { service: service(), digest: digest(), chunks: 1, is_hdfs: false },
+        ] {
+            cluster.run(Command::Ranger(command)).unwrap();
+        }
         cluster
     }
 
@@ -80,7 +87,7 @@ impl Cluster {
         };
         let place = address(&(pick(&["acme", "vol"]), pick(&["one", "two"])));
         let admin = Caller { admin: true, ..Caller::default() };
-        let command = match self.core.random_below(17) {
+        let command = match self.core.random_below(19) {
             0 => Command::PutPolicy { name: policy, document: Some(pick(&["a", "b"])) },
             1 => Command::PutPolicy { name: policy, document: None },
             2 | 3 => identity(holder, IdentityChange::Attach(policy)),
@@ -102,6 +109,11 @@ impl Cluster {
                 ..bucket(place, &plain, Layout::ObjectStore)
             }),
             15 => Command::DeleteBucket { address: place },
+            16 | 17 => {
+                let binding = om::RangerBinding { service: "site".into(), ..Default::default() };
+                let name = BoundName::new("vol", &pick(&["", "one", "two"])).unwrap();
+                Command::Ranger(RangerCommand::Bind(name, self.core.one_in(2).then_some(binding)))
+            }
             _ => {
                 let document = self.core.one_in(2).then(|| pick(&["a", "b"]).into());
                 Command::PutSetting { address: place, caller: admin, kind: SettingKind::Policy, document }
@@ -150,7 +162,7 @@ impl Cluster {
         refused.iter().map(|name| definition::describe(name)).collect()
     }
 
-    /// Returns what a gateway learns about each key, and each bucket's owner and policy.
+    /// Returns what a gateway learns about each key, and each bucket's owner and policy, and the bindings to Ranger.
     fn observe(&self) -> Vec<String> {
         assert_eq!(invariants::check(&self.core.store).unwrap(), [""; 0]);
         let view = &self.core.store;
@@ -162,10 +174,11 @@ impl Cluster {
         };
         let bucket = |site: Site| {
             let policy = crate::tables::setting::get(view, site.id, SettingKind::Policy).unwrap();
-            format!("{} {} {policy:?}", site.address, site.bucket.owner)
+            format!("{} {} {policy:?} {:?}", site.address, site.bucket.owner, site.bucket.ranger)
         };
         let mut all: Vec<_> =
             Site::all(view).unwrap().into_iter().map(bucket).chain(KEYS.into_iter().filter_map(key)).collect();
+        all.push(format!("{:?}", crate::core::buckets::binding::all(view).unwrap()));
         all.sort();
         all
     }

@@ -167,7 +167,6 @@ impl Command {
             Self::CreateBucket(CreateBucket { address, .. })
             | Self::UpdateBucket { address, .. }
             | Self::DeleteBucket { address }
-            | Self::Ranger(RangerCommand::Bind(address, _))
             | Self::ChangeAcl { object: AclTarget::Bucket(address), .. } => Defined::Bucket(address.clone()),
             _ => return None,
         })

@@ -31,6 +31,7 @@ pub use self::key::{
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub use self::policies::Policies;
 pub(crate) use self::policies::PolicyCheck;
+pub use super::buckets::binding::BoundName;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::files::concat::ConcatFiles;

@@ -69,6 +69,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::RETAINED, Content::NoBlocks),
     (ranger::TABLE, Content::NoBlocks),
     (ranger::CHUNKS, Content::NoBlocks),
+    (ranger::BINDINGS, Content::NoBlocks),
     (schedule::TABLE, Content::NoBlocks),
     (snapshot_restore::TABLE, Content::NoBlocks),
     (snapshot_restore::PROGRESS, Content::NoBlocks),

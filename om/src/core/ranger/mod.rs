@@ -5,31 +5,25 @@
 //!   decide    asks the engine about a path, under each name that it has
 //!   ozone     the checks of Ranger's Ozone plugin; those of its HDFS plugin are part of `permissions`
 //! ```
-//! This module has the commands that store a service's documents and bind buckets to it.
+//! This module has the commands that store a service's documents. `buckets::binding` binds names to it.
 
 mod call;
 mod decide;
 mod ozone;
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::{Direction, Read};
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::{RangerBinding, om_response::Op};
 
 pub(crate) use self::call::Engines;
 pub use self::call::RangerCall;
 pub(crate) use self::decide::{Answer, Ranger};
-use super::command::Address;
-use super::directories::trash;
-use super::identity::tenant;
-use super::transaction::{Tx, find_bucket_or_link};
+use super::buckets::binding::{self, BoundName};
+use super::transaction::Tx;
 use super::{CoreError, empty_response};
-use crate::migrate;
-use crate::tables::bucket::{self, BucketRow};
+use crate::tables::encode;
 use crate::tables::ranger::{self, ServiceRow};
-use crate::tables::{decode, encode};
 
 /// A change to a service or to a binding.
 #[derive(Clone, PartialEq, Debug)]
@@ -56,10 +50,10 @@ pub enum RangerCommand {
         /// Whether the service's type is `hdfs`.
         is_hdfs: bool,
     },
-    /// Deletes a service to which no bucket is bound.
+    /// Deletes a service to which no name is bound.
     Remove(String),
-    /// Binds or unbinds a bucket.
-    Bind(Address, Option<RangerBinding>),
+    /// Binds or unbinds a name.
+    Bind(BoundName, Option<RangerBinding>),
 }
 
 pub(super) fn run(tx: &mut Tx<'_>, command: RangerCommand) -> Result<Op, CoreError> {
@@ -71,21 +65,13 @@ pub(super) fn run(tx: &mut Tx<'_>, command: RangerCommand) -> Result<Op, CoreErr
             activate(tx, &service, digest, chunks, is_hdfs)?
         }
         RangerCommand::Remove(service) => {
-            if let Some((name, _)) = bound_buckets(tx.view)?.iter().find(|(_, binding)| binding.service == service) {
+            if let Some((name, _)) = binding::all(tx.view)?.iter().find(|(_, binding)| binding.service == service) {
                 return Err(refusal(format!("`{name}` is bound to it, and keeps its last policies")));
             }
             tx.batch.delete_range(ranger::CHUNKS, ranger::chunk_prefix(&service, b""), chunks_end(&service));
             tx.batch.delete(ranger::TABLE, service);
         }
-        RangerCommand::Bind(address, binding) => {
-            let row = find_bucket_or_link(tx.view, &address)?;
-            let ranger = binding.map(|binding| complete(tx, &address, &row, binding)).transpose()?;
-            if row.link.is_some() {
-                return Err(refusal(format!("`{address}` is a link, for which the binding of its source applies")));
-            }
-            let has_only_time_suffixes = row.has_only_time_suffixes || !trash::may_have_entries(tx.view, &row)?;
-            tx.put_bucket(&BucketRow { ranger, has_only_time_suffixes, ..row })?;
-        }
+        RangerCommand::Bind(name, binding) => binding::bind(tx, &name, binding)?,
     }
     Ok(empty_response())
 }
@@ -115,44 +101,4 @@ fn activate(tx: &mut Tx<'_>, service: &str, digest: Bytes, chunks: u32, is_hdfs:
     };
     tx.batch.put(ranger::TABLE, service.to_owned(), encode(&row));
     Ok(())
-}
-
-/// Checks that a bucket can have a binding, and returns that in its stored form.
-fn complete(
-    tx: &Tx<'_>,
-    address: &Address,
-    bucket: &BucketRow,
-    mut binding: RangerBinding,
-) -> Result<RangerBinding, CoreError> {
-    let refuse = |reason: &str| refusal(format!("cannot bind `{address}` to `{}`: {reason}", binding.service));
-    let Some(ServiceRow { is_hdfs, .. }) = ranger::get(tx.view, &binding.service)? else {
-        return Err(refuse("the OM has no policies of that service; see `ozone ranger status`"));
-    };
-    if !migrate::is_accepted(tx.view)? {
-        // The previous release can still return, and would then run the bucket's jobs with the cluster's permissions.
-        return Err(refuse("the upgrade's changes of access are not accepted; see `ozone admin upgrade check`"));
-    } else if tenant::is_tenant(tx.view, address.volume.as_str())? {
-        return Err(refuse("it is a tenant's, and a tenant's admins choose the names of its users"));
-    } else if is_hdfs && !bucket.posix_permissions && bucket.link.is_none() {
-        return Err(refuse("a service of type `hdfs` needs a bucket with directories and POSIX permissions"));
-    } else if !is_hdfs && (!binding.path.is_empty() || binding.ignores_modes) {
-        return Err(refuse("a service of type `ozone` has no paths and never uses modes"));
-    }
-    if is_hdfs && binding.path.is_empty() {
-        binding.path.push('/');
-    }
-    Ok(binding)
-}
-
-/// Returns each bound bucket as `/VOLUME/BUCKET`, with its binding.
-pub(crate) fn bound_buckets(view: &dyn Read) -> Result<Vec<(String, RangerBinding)>, CoreError> {
-    let mut found = Vec::new();
-    for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
-        let (key, value) = entry?;
-        if let Some(binding) = decode::<BucketRow>(bucket::TABLE, value)?.ranger {
-            let (volume, name) = bucket::split(&key)?;
-            found.push((format!("/{volume}/{name}"), binding));
-        }
-    }
-    Ok(found)
 }

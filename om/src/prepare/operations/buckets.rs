@@ -78,7 +78,7 @@ declare! { |r|
         },
     }
     BindRanger = "BIND_RANGER", Change, Admin,
-        bucket(&Some(om::BucketAddress { volume: r.volume.clone(), bucket: r.bucket.clone() })), NO_LIST => rule_only
+        bucket_or_volume(&Some(om::BucketAddress { volume: r.volume.clone(), bucket: r.bucket.clone() })), NO_LIST => rule_only
     LookupBucket = "LOOKUP_BUCKET", Read, Gateway, bucket(&r.address), NO_LIST => rule_only
     // The handler checks each bucket that the figures cover as a `ListKeys`, and each volume as an `InfoVolume`.
     GetUsage = "GET_USAGE", SelfCheckedRead, User, usage(r), NO_LIST => rule_only

@@ -196,7 +196,6 @@ impl Exporter<'_> {
         for (is_present, name) in [
             (info.durability() == Durability::Memory, "memory durability"),
             (info.inline() != InlinePolicy::Auto, "inline policy"),
-            (info.ranger.is_some(), "binding to Ranger"),
             (info.site.is_some_and(|role| role.is_read_only()) && !follows_pair, "read-only role in site replication"),
         ] {
             if is_present {

@@ -13,7 +13,7 @@ use std::path::Path;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::{Error, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::file::FILE_MAX;
 use super::{Declarations, Target};
@@ -46,6 +46,10 @@ impl Export {
         let users = exporter.identities().await?;
         exporter.remotes().await?;
         exporter.volumes(&users).await?;
+        for (name, om::RangerBinding { service, path, ignores_modes }) in super::bindings::read(target).await? {
+            let properties = json!({ "service": service, "path": if_set(path), "ignore_modes": if_set(ignores_modes) });
+            exporter.declare("ranger", &name, properties);
+        }
         exporter.finish()
     }
 }
