@@ -48,7 +48,6 @@ impl Fixture {
             acl_enabled: true,
             public_without_acl: false,
             lease_soft_limit_ms: 60_000,
-            uncommitted_max: 1 << 40,
         };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");
@@ -104,6 +103,7 @@ fn main() {
                 ranges,
                 ttl_ms: 600_000,
                 min_replicas: 2,
+                allowance: u64::MAX,
             }));
             grant = (GrantId(fixture.sequence), container);
         }

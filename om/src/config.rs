@@ -65,8 +65,8 @@ pub struct Config {
     pub replication: String,
     /// Time after which a block grant expires unless the writer renews it.
     pub grant_ttl: TimeSpan,
-    /// Maximum bytes that the block grants of one user's native clients can hold. A writing process takes 1 to 17 GiB,
-    /// plus its uncommitted data. Replicas and parity are not counted.
+    /// Maximum bytes that the block grants of one user's native clients can hold, with replicas and parity. They also
+    /// hold at most three quarters of the cluster's free space.
     pub uncommitted_max: ByteSize,
     /// Number of block IDs that the OM prefetches from the SCM for blocks of up to 1 MiB.
     pub pool_small_blocks: u32,
@@ -250,7 +250,6 @@ impl Config {
             acl_enabled: self.enforces_acls(),
             public_without_acl: self.acl_enabled.is_none(),
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
-            uncommitted_max: self.uncommitted_max.get(),
         }
     }
 

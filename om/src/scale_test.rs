@@ -189,6 +189,7 @@ async fn small_file_key_stays_within_disk_budget() {
             ranges: vec![range],
             ttl_ms: 600_000,
             min_replicas: 2,
+            allowance: u64::MAX,
         };
         let granted = OmResponse::decode(propose(Command::AcquireGrant(acquire)).await).unwrap().op;
         let Some(Op::Grant(grant)) = granted else { panic!("{granted:?}") };

@@ -259,6 +259,26 @@ impl<'a> Evaluator<'a> {
         is_uniform.then(|| at(prefix).min(at(&[prefix, UNNAMED].concat())))
     }
 
+    /// Returns a verdict that is at least as good as that of `action` on any key, in any request.
+    pub fn decide_some_key(&self, action: Action, context: &dyn RequestContext) -> Verdict {
+        let (resource, context) = (self.resource(Some(b"")), Context::new(self, context));
+        let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+        let bounded = |policies: &[Policy]| Vec::from_iter(policies.iter().map(|policy| policy.upper_bound(&request)));
+        let identity = self.caller.policies.map(bounded);
+        let restrictions = bounded(self.caller.restrictions);
+        let session = self.caller.session.map(|policy| policy.upper_bound(&request));
+        let policy = self.scope.bucket.and_then(|bucket| bucket.policy).map(|policy| policy.upper_bound(&request));
+        let caller = Caller {
+            policies: identity.as_deref(),
+            restrictions: &restrictions,
+            session: session.as_ref(),
+            ..self.caller
+        };
+        let bucket = self.scope.bucket.map(|bucket| Bucket { policy: policy.as_ref(), ..bucket });
+        let evaluator = Evaluator { caller, scope: Scope { bucket, ..self.scope }, observer: None };
+        evaluator.decide(action, Query { key: Some(UNNAMED), ..Query::default() }, context.protocol)
+    }
+
     /// Returns the policies of the caller, the session and the bucket.
     pub fn policies(&self) -> impl Iterator<Item = &'a Policy> + use<'a> {
         let bucket = self.scope.bucket.and_then(|bucket| bucket.policy);

@@ -185,6 +185,24 @@ impl Policy {
         })
     }
 
+    /// Returns a policy that allows `request.action` on an unnamed key if this one may allow it on any key that starts
+    /// with `request.resource`, under any conditions.
+    pub(crate) fn upper_bound(&self, request: &AccessRequest<'_>) -> Self {
+        let may_match = |pattern: &Pattern| pattern.may_start_with(request.resource, request.context);
+        let widen = |statement: &Statement| match (statement.effect, &statement.resources) {
+            _ if !statement.actions.contains(request.action) => None,
+            (Effect::Deny, Resources::Include(_)) => statement.conditions.is_empty().then(|| statement.clone()),
+            (Effect::Deny, Resources::Exclude(_)) => None,
+            (Effect::Allow, Resources::Include(patterns)) if !patterns.iter().any(may_match) => None,
+            (Effect::Allow, _) => Some(Statement {
+                resources: Resources::Exclude(Vec::new()),
+                conditions: Vec::new(),
+                ..statement.clone()
+            }),
+        };
+        Self { statements: self.statements.iter().filter_map(widen).collect(), ..*self }
+    }
+
     /// Returns one key for each object resource in the statements that apply to `requester`. Evaluating these keys,
     /// which have `filler` for each wildcard, finds the parts of a bucket to which the user has access.
     pub fn example_keys(&self, requester: Requester<'_>, filler: u8, context: &dyn RequestContext) -> Vec<Vec<u8>> {

@@ -196,6 +196,7 @@ impl MeteredBucket {
             ranges: vec![GrantRange { container, first_local: 1, count: 1, epoch: 1, epoch_increase: 0 }],
             ttl_ms: 600_000,
             min_replicas: 1,
+            allowance: u64::MAX,
         }));
         let id = ContainerId::new(container).unwrap().block(1).unwrap().get();
         (Block { id, epoch: 1, length, crc32c: 0 }, GrantId(self.fixture.sequence))

@@ -92,8 +92,6 @@ pub struct Settings {
     pub public_without_acl: bool,
     /// How long the writer of an open file must be idle before another writer may take over its lease, in milliseconds.
     pub lease_soft_limit_ms: u64,
-    /// Maximum bytes that the grants of a user who connects directly can hold.
-    pub uncommitted_max: u64,
 }
 
 impl Settings {

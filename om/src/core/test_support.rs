@@ -29,7 +29,6 @@ pub(crate) const SETTINGS: Settings = Settings {
     acl_enabled: false,
     public_without_acl: false,
     lease_soft_limit_ms: 60_000,
-    uncommitted_max: 1 << 40,
 };
 
 pub(super) type Outcome = Result<Op, ErrorCode>;

@@ -229,8 +229,15 @@ impl State {
         let replication = self.pick(&[replication, replication.small()]).unwrap();
         let (container, first_local) = self.allocate(replication);
         let ranges = vec![GrantRange { container, first_local, count: 2, epoch: 1, epoch_increase: 0 }];
-        let acquire =
-            AcquireGrant { holder: WRITER, replication, max_block_length: 1000, ranges, ttl_ms: 1, min_replicas: 1 };
+        let acquire = AcquireGrant {
+            holder: WRITER,
+            replication,
+            max_block_length: 1000,
+            ranges,
+            ttl_ms: 1,
+            min_replicas: 1,
+            allowance: u64::MAX,
+        };
         let Some(Op::Grant(grant)) = self.run(Command::AcquireGrant(acquire)) else { panic!("no grant") };
         self.write((container, first_local));
         self.grants.push(GrantId(grant.id));

@@ -283,17 +283,20 @@ async fn a_user_cannot_use_the_grant_or_lease_of_another() {
 }
 
 #[tokio::test]
-async fn a_user_without_any_permission_is_granted_only_the_maximum_of_bytes() {
-    let fixture = setup(1000, |config| config.uncommitted_max = ozone_common::config::ByteSize::kib(2));
+async fn a_user_is_granted_only_the_maximum_of_bytes() {
+    let fixture = setup(1000, |config| {
+        (config.acl_enabled, config.uncommitted_max) = (Some(false), ozone_common::config::ByteSize::kib(3));
+    });
+    fixture.create_bucket().await;
     let acquire = Op::AcquireGrant(om::AcquireGrant { blocks: 2, max_block_length: 1024, ..Default::default() });
     let granted = fixture.call_from(&fixture.direct_peer(2, "bob").await, acquire.clone()).await;
     let Ok(Reply::Grant(first)) = granted else { panic!("{granted:?}") };
     let (peer, request) = (fixture.direct_peer(3, "bob").await, OmRequest { op: Some(acquire), ..Default::default() });
     let error = fixture.call_as(peer, fixture.sequence(), "bob", request).await.unwrap_err();
-    assert!(error.message.contains("2KiB in block grants (`om.uncommitted_max`)"), "{error}");
+    assert!(error.message.contains("3KiB in block grants"), "{error}");
     let next = fixture.acquire_grant(1).await;
     let [first, next] = [first, next].map(|grant| (grant.ranges[0].container, grant.ranges[0].first_local));
-    assert_eq!(next, (first.0, first.1 + 2), "the blocks of a refused grant return to the pool");
+    assert_eq!(next, (first.0, first.1 + 1), "the blocks of a refused grant return to the pool");
     fixture.check_invariants();
 }
 

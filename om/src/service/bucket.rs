@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
-use ozone_common::name::{S3_VOLUME, VolumeName};
+use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
 use ozone_common::peer::PeerRole;
 use ozone_common::tag::BUCKET_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Durability;
 use ozone_proto::inode::DIRECTORY_MODE;
-use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
+use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::setting::initial_setting;
 use super::{BucketService, Context, reply};
@@ -124,9 +124,7 @@ impl<L: Log> BucketService<L> {
     pub(super) async fn list_volumes(&self, context: &Context<'_>, request: om::ListVolumes) -> Result<Bytes, Error> {
         let rights = self.access.caller_rights(context).await?;
         let page = self.shared.read_blocking(move |view| {
-            list::volumes(view, &request, &|name, owner| {
-                rights.may_see(view, owner, &om_request::Op::InfoVolume(om::InfoVolume { volume: name.to_owned() }))
-            })
+            list::volumes(view, &request, &|name, owner| rights.may_see_volume(view, name, owner))
         });
         Ok(reply(Op::Volumes(page.await?)))
     }
@@ -226,20 +224,29 @@ impl<L: Log> BucketService<L> {
     ) -> Result<Bytes, Error> {
         let inline_max = self.shared.inline_max_setting();
         let members = self.shared.member_count();
-        VolumeName::new(request.volume.clone())?;
-        // In S3, the permission `ListAllMyBuckets` alone decides which buckets are listed.
+        let volume = VolumeName::new(request.volume.clone())?;
+        let mut rights = self.access.caller_rights(context).await?;
         let is_s3 = context.identity.has_passed_policies();
-        let rights = if is_s3 { None } else { Some(self.access.caller_rights(context).await?) };
+        // The OM does not know how an S3 request was signed.
+        rights.subject.is_delegated |= is_s3;
+        // What a gateway has allowed is the listing, and not the use of each bucket.
+        rights.caller.gateway_authorized = false;
         let caller = context.caller();
-        let wanted = std::mem::take(&mut request.owner);
+        // An S3 gateway's `owner` restricts only an admin, until the upgrade's changes of access are accepted.
+        let wanted = Some(std::mem::take(&mut request.owner)).filter(|it| !it.is_empty() && (caller.admin || !is_s3));
         let page = self.shared.read_blocking(move |view| {
+            let sees_own = caller.admin || rights.sees_own_buckets(view, volume.as_str(), is_s3)?;
             list::buckets(view, &request, inline_max, members, &|name, owner| {
-                if !(wanted.is_empty() || owner == wanted || caller.is(&wanted) && caller.is(owner)) {
+                if wanted.as_ref().is_some_and(|wanted| owner != wanted && !(caller.is(wanted) && caller.is(owner))) {
                     return Ok(false);
                 }
-                let Some(rights) = &rights else { return Ok(true) };
-                let address = Some(om::BucketAddress { volume: request.volume.clone(), bucket: name.to_owned() });
-                rights.may_see(view, owner, &om_request::Op::InfoBucket(om::InfoBucket { address }))
+                Ok(caller.admin
+                    || sees_own && caller.is(owner)
+                    || rights.may_use(
+                        view,
+                        &Address { volume: volume.clone(), bucket: BucketName::new(name)? },
+                        is_s3,
+                    )?)
             })
         });
         let mut page = page.await?;

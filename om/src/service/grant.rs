@@ -73,7 +73,7 @@ impl<L: Log> BlockService<L> {
                 "cannot grant blocks with replication `{replication}`: it is reserved for containers that the SCM packs"
             )));
         }
-        let demand = BlockRequest {
+        let mut demand = BlockRequest {
             replication,
             count: request.blocks,
             max_block_length: request.max_block_length,
@@ -81,6 +81,8 @@ impl<L: Log> BlockService<L> {
             avoid: request.avoid,
             host: request.host,
         };
+        self.require_writer(context).await?;
+        let allowance = self.fit(context, &mut demand).await?;
         self.shared.admit_allocation().await?;
         let taken = self.pool.take(&demand).await?;
         self.shared.record_allocation().await?;
@@ -91,6 +93,7 @@ impl<L: Log> BlockService<L> {
             ranges: taken.ranges.clone(),
             ttl_ms: self.shared.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
+            allowance,
         };
         let mut outcome = self.shared.propose_change(context, Command::AcquireGrant(acquire.clone())).await;
         if outcome.as_ref().is_err_and(|it| it.code == ErrorCode::DiskFull)
@@ -122,10 +125,11 @@ impl<L: Log> BlockService<L> {
                 }
             });
         }
-        self.add_tokens_and_addresses(granted).await
+        self.add_tokens_and_addresses(granted, replication).await
     }
 
     pub(super) async fn renew_grant(&self, context: &Context<'_>, request: om::RenewGrant) -> Result<Bytes, Error> {
+        self.require_writer(context).await?;
         let command = Command::RenewGrant {
             holder: context.identity.client,
             grant: GrantId(request.grant),
@@ -133,7 +137,10 @@ impl<L: Log> BlockService<L> {
         };
         let bytes = self.shared.propose_change(context, command).await?;
         let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected_response("RenewGrant")) };
-        self.add_tokens_and_addresses(granted).await
+        let id = GrantId(granted.id);
+        let row = grant::get(&self.shared.log.view(), id).map_err(|error| crate::error::store(&error))?;
+        let row = row.ok_or_else(|| Error::new(ErrorCode::GrantExpired, format!("grant {id} has just ended")))?;
+        self.add_tokens_and_addresses(granted, Replication::from_number(row.replication)?).await
     }
 
     pub(super) async fn release_grant(&self, context: &Context<'_>, request: om::ReleaseGrant) -> Result<Bytes, Error> {
@@ -142,16 +149,17 @@ impl<L: Log> BlockService<L> {
     }
 
     /// Adds write tokens and datanode addresses to a grant, and encodes the response.
-    async fn add_tokens_and_addresses(&self, mut granted: om::Grant) -> Result<Bytes, Error> {
+    async fn add_tokens_and_addresses(&self, mut granted: om::Grant, replication: Replication) -> Result<Bytes, Error> {
         let containers = granted
             .ranges
             .iter()
             .map(|range| container_id(range.container))
             .collect::<Result<Vec<ContainerId>, _>>()?;
         let locations = self.locations.get(&containers, false).await?;
+        let max_length = grant::stored_length_max(replication, granted.max_block_length);
         for ((range, container), location) in granted.ranges.iter_mut().zip(containers).zip(locations) {
             let span = TokenRange { container, first_local: range.first_local, count: range.count, epoch: range.epoch };
-            range.token = Some(self.tokens.write(span, granted.expires_ms, granted.max_block_length));
+            range.token = Some(self.tokens.write(span, granted.expires_ms, max_length));
             range.replicas = location.addresses();
         }
         self.shared.metrics.tokens.increment(granted.ranges.len() as u64);

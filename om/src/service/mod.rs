@@ -8,6 +8,7 @@
 
 mod access_key;
 mod acl;
+mod allowance;
 #[cfg(test)]
 mod asserted_test;
 mod authentication;
@@ -98,6 +99,9 @@ mod tree;
 mod upgrade;
 #[cfg(test)]
 mod upgrade_test;
+mod usable;
+#[cfg(test)]
+mod usable_test;
 mod usage;
 #[cfg(test)]
 mod usage_test;

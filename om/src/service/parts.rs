@@ -11,7 +11,7 @@ use ozone_rpc::rate_limit::Limiter;
 use parking_lot::Mutex;
 
 use super::inline_limit::InlineLimit;
-use super::{Shared, authorization, grant, read_placement, site_work, status, usage, work, write_streams};
+use super::{Shared, allowance, authorization, grant, read_placement, site_work, status, usage, work, write_streams};
 use crate::background::key_use::KeyUses;
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};
 use crate::blocks::location_cache::LocationCache;
@@ -42,12 +42,14 @@ pub(crate) struct UserService<L> {
 /// Grants of block IDs, block locations, block tokens and read leases.
 pub(crate) struct BlockService<L> {
     pub shared: Arc<Shared<L>>,
+    pub access: Arc<AccessService<L>>,
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
     pub tokens: TokenIssuer,
     pub workers: Arc<work::Workers>,
     pub(super) read_leases: ReadLeases,
     pub(super) failure_reports: grant::FailureReports,
+    pub(super) allowances: allowance::Allowances,
 }
 
 /// The data keys of encrypted objects.
@@ -148,7 +150,7 @@ impl<L: Log> AccessService<L> {
 }
 
 impl<L: Log> BlockService<L> {
-    fn new(shared: Arc<Shared<L>>, key_ring: KeyRing) -> Self {
+    fn new(shared: Arc<Shared<L>>, access: Arc<AccessService<L>>, key_ring: KeyRing) -> Self {
         let Shared { log, config, env, scm, metrics, .. } = &*shared;
         let locations = LocationCache::new(
             scm.clone(),
@@ -179,6 +181,8 @@ impl<L: Log> BlockService<L> {
             workers: Arc::default(),
             read_leases: ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot()),
             failure_reports: grant::FailureReports::default(),
+            allowances: allowance::Allowances::default(),
+            access,
             shared,
         }
     }
@@ -190,7 +194,7 @@ impl<L: Log> Om<L> {
         let shared = Arc::new(shared);
         let access = Arc::new(AccessService::new(shared.clone(), key_ring.clone()));
         let users = UserService { shared: shared.clone(), access: access.clone() };
-        let blocks = Arc::new(BlockService::new(shared.clone(), key_ring));
+        let blocks = Arc::new(BlockService::new(shared.clone(), access.clone(), key_ring));
         let encryption = Arc::new(EncryptionService { shared: shared.clone(), access: access.clone(), kms });
         let keys = Arc::new(KeyService {
             shared: shared.clone(),

@@ -520,6 +520,21 @@ async fn a_service_without_settings_keeps_its_policies_while_a_bucket_is_bound()
     assert_eq!(bound.lake.run("root", bind("", false)).await.unwrap_err().code, ErrorCode::PreconditionFailed);
 }
 
+#[tokio::test]
+async fn the_policies_decide_who_sees_a_bound_bucket_and_gets_blocks() {
+    let readers = [allow("bob", "read", "volume"), allow("carol", "read", "volume"), allow("carol", "read", "open/*")];
+    let ozone = [&readers[..], &[allow("bob", "write create", "data/*"), allow("dave", "read", "volume")]].concat();
+    let hdfs = [allow("bob", RWX, "/data"), allow("carol", "read", "/open")];
+    for (kind, policies) in [("ozone", &ozone[..]), ("hdfs", &hdfs)] {
+        let Bound { lake, .. } = &Bound::new(kind, policies).await;
+        lake.run("root", bind("", kind == "hdfs")).await.unwrap();
+        for (user, listed, writes) in [("bob", "lake", true), ("carol", "lake", false), ("dave", "", false)] {
+            assert_eq!(lake.listed(user, "s3", "").await.unwrap(), listed, "{kind}: {user}");
+            assert_eq!(lake.gets_blocks(user).await, writes, "{kind}: {user}");
+        }
+    }
+}
+
 fn bind_name(bucket: &str, path: Option<&str>) -> Op {
     let binding =
         path.map(|path| om::RangerBinding { service: "site".into(), path: path.into(), ignores_modes: false });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::{Error, ErrorCode};
+use ozone_common::Error;
 use ozone_proto::om::v1::om_request;
 
 use super::{AccessService, Context};
@@ -44,19 +44,6 @@ pub(super) struct CallerRights {
 }
 
 impl CallerRights {
-    /// Returns whether a listing shows a volume or bucket of `owner`, which the request `info` describes. Admins and the
-    /// owner always see it, because they must be able to find it even if its own policy or mode refuses them.
-    pub fn may_see(&self, view: &NamespaceView<'_>, owner: &str, info: &om_request::Op) -> Result<bool, CoreError> {
-        if self.caller.admin || self.caller.is(owner) {
-            return Ok(true);
-        }
-        match self.check_for(view, info).and_then(|mut check| check.run(view).map(drop)) {
-            Ok(()) => Ok(true),
-            Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Returns the check that `op` would get as a call of its own.
     pub fn check_for(&self, view: &NamespaceView<'_>, op: &om_request::Op) -> Result<ReadCheck, CoreError> {
         let requires_allow = self.settings.enforces_acls(&self.caller);

@@ -816,7 +816,6 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
         acl_enabled: false,
         public_without_acl: false,
         lease_soft_limit_ms: 60_000,
-        uncommitted_max: 1 << 40,
     };
     let log = LocalLog::new(env.clock.clone(), settings, wakers.clone());
     let shutdown = CancellationToken::new();

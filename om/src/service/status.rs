@@ -9,7 +9,7 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use ozone_proto::space::Space;
 use parking_lot::Mutex;
 
-use super::{AdminService, reply};
+use super::{AdminService, Shared, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::ShardMap;
 use crate::log::Log;
@@ -30,6 +30,18 @@ pub(super) struct WriteStatusCache(Mutex<Option<(u64, Option<String>)>>);
 #[derive(Default)]
 pub(super) struct CapacityCache(tokio::sync::Mutex<Option<(Duration, om::Capacity)>>);
 
+impl<L: Log> Shared<L> {
+    /// Asks the SCM for the space of the datanodes that are not dead.
+    pub(super) async fn fetch_capacity(&self) -> Result<om::Capacity, Error> {
+        let request = scm_request::Op::ListNodes(scm::ListNodes::default());
+        let scm_response::Op::Nodes(list) = self.scm.call(request).await? else {
+            return Err(unexpected_response("ListNodes"));
+        };
+        let space = Space::of_all(list.nodes.iter().filter(|node| node.health != "DEAD"));
+        Ok(om::Capacity { total: space.capacity, used: space.used, available: space.available })
+    }
+}
+
 impl<L: Log> AdminService<L> {
     /// Returns the cluster's capacity to users, who cannot query the SCM themselves.
     pub(super) async fn capacity(&self) -> Result<Bytes, Error> {
@@ -40,12 +52,7 @@ impl<L: Log> AdminService<L> {
         {
             return Ok(reply(Op::Capacity(capacity)));
         }
-        let request = scm_request::Op::ListNodes(scm::ListNodes::default());
-        let scm_response::Op::Nodes(list) = self.shared.scm.call(request).await? else {
-            return Err(unexpected_response("ListNodes"));
-        };
-        let space = Space::of_all(list.nodes.iter().filter(|node| node.health != "DEAD"));
-        let capacity = om::Capacity { total: space.capacity, used: space.used, available: space.available };
+        let capacity = self.shared.fetch_capacity().await?;
         *cached = Some((self.shared.env.clock.boot(), capacity));
         Ok(reply(Op::Capacity(capacity)))
     }

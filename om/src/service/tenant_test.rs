@@ -334,10 +334,11 @@ async fn a_tenants_user_owns_the_same_entries_under_both_names() {
     test.run("acme$eve", [put("acme/one", "hers")]).await;
     assert_eq!(test.owner("eve", status("acme/one", "hers")).await, "eve");
 
-    // S3's `ListBuckets` asks for the buckets of the access key's user.
+    // S3's `ListBuckets` shows what is shared under either name too.
     let list = om::ListBuckets { volume: "acme".into(), owner: TOM.into(), ..Default::default() };
     let Ok(Reply::Buckets(page)) = test.over_s3(TOM, Op::ListBuckets(list)).await else { panic!() };
-    assert_eq!(Vec::from_iter(page.buckets.iter().map(|bucket| &*bucket.owner)), [TOM, "tom", "tom"]);
+    let names = Vec::from_iter(page.buckets.into_iter().map(|bucket| bucket.address.unwrap().bucket));
+    assert_eq!(names.join(" "), "legacy one shared-0 shared-1 shared-2 shared-3 shared-4 two");
     test.0.check_invariants();
 }
 

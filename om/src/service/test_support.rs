@@ -134,6 +134,8 @@ pub(crate) struct FakeScm {
     pub marks: Mutex<Option<scm::MarksCompared>>,
     /// The bytes that still fit with any replication, of a capacity of 100 MB.
     pub usable_free: Mutex<u64>,
+    /// The free bytes of all disks.
+    pub available: Mutex<u64>,
 }
 
 pub(crate) fn node(number: u8) -> NodeAddress {
@@ -151,6 +153,7 @@ impl FakeScm {
             deletes: Mutex::default(),
             marks: Mutex::default(),
             usable_free: Mutex::new(100_000_000),
+            available: Mutex::new(1 << 40),
         }
     }
 
@@ -221,7 +224,11 @@ impl FakeScm {
                 let containers = request.containers.into_iter().map(unrecorded).collect();
                 scm_response::Op::Holdings(scm::HoldingsList { containers, reports_missing: false })
             }
-            scm_request::Op::ListNodes(_) => scm_response::Op::Nodes(scm::NodeList::default()),
+            scm_request::Op::ListNodes(_) => {
+                let volumes = vec![scm::DiskVolumeReport { available: *self.available.lock(), ..Default::default() }];
+                let nodes = vec![scm::NodeInfo { volumes, ..Default::default() }];
+                scm_response::Op::Nodes(scm::NodeList { nodes })
+            }
             scm_request::Op::CheckReplication(_) => scm_response::Op::WriteTolerance(scm::WriteTolerance {
                 usable_free: *self.usable_free.lock(),
                 usable_capacity: 100_000_000,

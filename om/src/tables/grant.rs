@@ -7,6 +7,7 @@
 //! word is a separate row, so that a commit rewrites eight bytes instead of the whole grant.
 
 use ozone_common::id::{BlockId, ContainerId, GrantId};
+use ozone_common::replication::Replication;
 use ozone_kvstore::{Batch, Read, Result, Table};
 
 /// The table of grants.
@@ -156,6 +157,15 @@ pub fn remove(batch: &mut Batch, grant: GrantId, row: &GrantRow) {
 }
 
 const _: () = assert!(BLOCKS_MAX.div_ceil(64) <= 256, "a word index must fit in one byte");
+
+/// Returns the bytes that one datanode may store of a block of `length` bytes: a replica, or a shard and its trailer.
+pub fn stored_length_max(replication: Replication, length: u64) -> u64 {
+    /// More than the trailer of any erasure code.
+    const TRAILER_MAX: u64 = 4096;
+    let Some(scheme) = replication.scheme() else { return length };
+    let (stripe, cell) = (scheme.stripe_size() as u64, scheme.cell_size() as u64);
+    length / stripe * cell + (length % stripe).min(cell) + TRAILER_MAX
+}
 
 #[cfg(test)]
 mod tests {

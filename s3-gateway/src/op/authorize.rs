@@ -484,7 +484,12 @@ impl<B: Backend> AccessService<B> {
         }
         if matches!(request.op, Op::ListBuckets | Op::CreateBucket) {
             // Only authenticated users can have buckets. The volume's native ACL decides if they can in this volume.
-            self.authorize_without_bucket(request, action)?;
+            match self.evaluate(request, None, action, Subject::default()) {
+                Verdict::Allowed => {}
+                // The OM lists only the buckets that the user may use.
+                Verdict::Unmatched | Verdict::OutsideSession if request.op == Op::ListBuckets => {}
+                _ => return Err(access_denied(request, action)),
+            }
             request.admission = Admission::ByNativeAcls;
             return Ok(());
         }

@@ -273,6 +273,7 @@ async fn every_operation_needs_its_own_action_in_identity_policies() {
             let statements =
                 format!(r#"{{"Effect": "Allow", "{element}": "s3:{action}", "Resource": "arn:aws:s3:::*"}}, {source}"#);
             let response = fixture.send(sample.user("bob").with_policy(statements)).await;
+            let is_allowed = is_allowed || *op == Op::ListBuckets;
             assert_eq!(is_denied(*op, &response), !is_allowed, "{} with {element} {action}: {response:?}", op.name());
         }
     }
@@ -286,6 +287,10 @@ async fn user_with_identity_policies_lists_account_buckets_and_owns_none() {
     let list = |call: Call| async { fixture.send(call).await.ok().texts("ListAllMyBucketsResult", "Name") };
     assert_eq!(list(call("GET", "/").user("bob")).await, ["own"]);
     assert_eq!(list(call("GET", "/").user("bob").with_policy(read)).await, ["bucket", "own"]);
+    let one = r#"{"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::own/*"}"#;
+    assert_eq!(list(call("GET", "/").user("bob").with_policy(one)).await, ["own"]);
+    let deny = r#"{"Effect": "Deny", "Action": "s3:ListAllMyBuckets", "Resource": "*"}"#;
+    fixture.send(call("GET", "/").user("bob").with_policy(deny)).await.assert_status(403, "AccessDenied");
     fixture
         .send(call("PUT", "/own/k").body("x").user("bob").with_policy(read))
         .await

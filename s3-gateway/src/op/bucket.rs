@@ -37,7 +37,7 @@ static OBJECT_COUNT: HeaderName = HeaderName::from_static(replica::OBJECT_COUNT)
 static BYTES_USED: HeaderName = HeaderName::from_static("x-ozone-bytes-used");
 
 impl<B: Backend> BucketService<B> {
-    /// Lists the user's buckets.
+    /// Lists the buckets that the user may use.
     pub(super) async fn list_buckets(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
         let max_buckets = match query.number("max-buckets")? {
@@ -55,11 +55,12 @@ impl<B: Backend> BucketService<B> {
         };
         let other_region =
             query.bytes("bucket-region").is_some_and(|region| region != self.shared.config.region.as_bytes());
-        let ctx = self.shared.ctx(&request);
+        let ctx = self.shared.ctx_with_session(&request);
         let user = ctx.user.as_deref().unwrap_or_default();
         let account = request.identity.account();
-        // Admins and users with identity policies see all buckets of their account, not only their own.
-        let lists_whole_account = account.policies.is_some() || account.is_tenant_admin || account.lists_all_buckets;
+        // The OM decides which buckets are listed. It applies `owner` only to an admin, and in 0.3.0 to everybody.
+        let lists_whole_account = (account.policies.is_some() || account.is_tenant_admin || account.lists_all_buckets)
+            && self.access.authorize_without_bucket(&request, Action::ListAllMyBuckets).is_ok();
         let mut buckets: Vec<om::BucketInfo> = Vec::new();
         let mut truncated = !other_region;
         while truncated && (buckets.len() as u32) < max_buckets {

@@ -33,7 +33,7 @@ impl<B: Backend> Shared<B> {
         request.call_context(admission, self.timeout()).with_origin(request.peer.client, self.request_ids.gateway_id())
     }
 
-    /// Like [`Self::ctx`], with the caller's session policy. The OM needs that to tell whose a bucket's rules are.
+    /// Like [`Self::ctx`], with the caller's session policy. The OM needs that for a bucket's rules and a listing.
     pub(super) fn ctx_with_session(&self, request: &Request) -> CallContext {
         request.add_session_policy(self.ctx(request))
     }

@@ -123,7 +123,7 @@ impl Bucket {
 
 /// List a volume's buckets
 ///
-/// Admins get all buckets. Other users get the buckets that they own or may describe.
+/// Admins get all buckets. Other users get the buckets that they may use, wholly or in part.
 #[utoipa::path(
     get, path = "/volumes/{volume}/buckets", tag = "Buckets", params(VolumePath, NamePrefix, Paging),
     responses((status = 200, description = "The buckets, ordered by name.", body = Page<Bucket>)),

@@ -33,8 +33,7 @@ class Accounts(Topic):
                 testbed.change_identity(holder, "UNRESTRICT")
                 holder.is_restricted = False
             elif holder not in self.users[2:]:
-                action = self.random.choice(["CreateBucket", "ListAllMyBuckets"])
-                holder.policy = [Statement("Allow", (action,), ("*",))]
+                holder.policy = self.random.choice(self.possible_policies())
                 testbed.attach_policy(holder)
             elif holder.groups:
                 testbed.leave(holder, holder.groups.pop())
@@ -42,8 +41,13 @@ class Accounts(Topic):
                 testbed.change_identity(group, "ADD_USER", holder.name)
                 holder.groups.append(group)
 
+    def possible_policies(self) -> list[list[Statement]]:
+        folder = Statement("Allow", ("GetObject",), (f"{self.bucket.name}/a/*",))
+        on_account = [Statement("Allow", (action,), ("*",)) for action in ("CreateBucket", "ListAllMyBuckets")]
+        return [[it] for it in (*on_account, folder)] + [[folder, Statement("Deny", ("ListAllMyBuckets",), ("*",))]]
+
     def account_may(self, user: User, action: str) -> bool:
-        return not user.needs_policy or any(action in statement.actions for statement in user.statements)
+        return not user.needs_policy or any(action in it.actions and it.effect == "Allow" for it in user.statements)
 
     def create_bucket(self, user: User, protocol: str, name: str) -> None:
         if protocol == "s3":
@@ -55,8 +59,9 @@ class Accounts(Topic):
     def list_buckets(self, user: User) -> None:
         body = self.testbed.clients["s3"].call_path(self.testbed.logins[user.name].key, "GET", f"/?prefix={self.name}-")
         listed = set(re.findall("<Name>(.*?)<", body.decode()))
-        sees_all = user.is_admin or user.statements
-        expected = {name for name, owner in self.owners.items() if sees_all or owner == user.name}
+        sees_own = self.account_may(user, "ListAllMyBuckets")
+        expected = {name for name, owner in self.owners.items() if user.is_admin or (sees_own and owner == user.name)}
+        expected |= {self.bucket.name} if self.may(user, "GetObject", "a/key") else set()
         self.check(listed == expected, "ListBuckets shows other buckets", user.name, listed, expected)
 
     def probe(self) -> None:
@@ -64,6 +69,7 @@ class Accounts(Topic):
             protocol, name = self.random.choice(["s3", "grpc"]), f"{self.name}-{len(self.owners)}"
             may_create = self.account_may(user, "CreateBucket")
             self.decide("CreateBucket", may_create, self.create_bucket, user, protocol, name)
-            self.decide("ListBuckets", self.account_may(user, "ListAllMyBuckets"), self.list_buckets, user)
+            is_denied = any(statement.effect == "Deny" for statement in user.statements)
+            self.decide("ListBuckets", not is_denied, self.list_buckets, user)
             self.decide("ListObjects", self.may(user, "ListBucket"), self.s3, user, "GET", "")
             self.decide("ListKeys", self.may(user, "ListBucket"), self.native, user, "ListKeys", limit=1)

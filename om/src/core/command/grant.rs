@@ -20,4 +20,6 @@ pub struct AcquireGrant {
     pub ttl_ms: u64,
     /// Minimum number of replicas with which a block may be committed.
     pub min_replicas: u32,
+    /// Maximum bytes that all grants of a user who connects directly can store, with replicas and parity.
+    pub allowance: u64,
 }

@@ -115,6 +115,7 @@ impl Test {
                 ranges: vec![range],
                 ttl_ms: u64::MAX / 2,
                 min_replicas: 2,
+                allowance: u64::MAX,
             };
             let Ok(Reply::Grant(grant)) = self.fixture.run(Command::AcquireGrant(acquire)) else {
                 panic!("failed to acquire a grant")

@@ -59,8 +59,9 @@ pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Core
     }
     // A commit refunds nothing, which keeps it cheap. A writer releases a grant once it has committed the blocks.
     if !row.user.is_empty() {
-        row.charged_bytes = row.max_block_length.saturating_mul(count.into());
-        tx.charge_user(UserCounter::GrantedBytes, row.charged_bytes)?;
+        let block_bytes = grant::stored_length_max(acquire.replication, row.max_block_length);
+        row.charged_bytes = block_bytes.saturating_mul(u64::from(count) * acquire.replication.replicas() as u64);
+        tx.charge_bytes(row.charged_bytes, acquire.allowance)?;
     }
     let mut containers: Vec<u64> = row.ranges.iter().map(|range| range.container).collect();
     containers.sort_unstable();

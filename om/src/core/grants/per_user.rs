@@ -30,30 +30,38 @@ impl Tx<'_> {
     /// Adds `amount` to a counter of the caller, and returns the user that the new row must record.
     ///
     /// # Errors
-    /// `LimitExceeded` if the user has too many grants or files. `Overloaded` for too many bytes, because a busy writer
-    /// releases a grant within seconds, and its client then tries again with a smaller one.
+    /// `LimitExceeded` if the user has too many grants or files.
     pub fn charge_user(&mut self, counter: UserCounter, amount: u64) -> Result<String, CoreError> {
         let user = self.direct_user().to_owned();
         if user.is_empty() || amount == 0 {
             return Ok(user);
         }
-        let bytes_max = self.settings.uncommitted_max;
         let count = self.user_count(counter, &user)?;
         *count = count.saturating_add(amount);
-        let (code, limit) = match counter {
-            UserCounter::Grants if *count > GRANTS_MAX => {
-                (ErrorCode::LimitExceeded, format!("{GRANTS_MAX} block grants"))
-            }
-            UserCounter::OpenFiles if *count > OPEN_FILES_MAX => {
-                (ErrorCode::LimitExceeded, format!("{OPEN_FILES_MAX} open files"))
-            }
-            UserCounter::GrantedBytes if *count > bytes_max => {
-                (ErrorCode::Overloaded, format!("{} in block grants (`om.uncommitted_max`)", ByteSize(bytes_max)))
-            }
+        let limit = match counter {
+            UserCounter::Grants if *count > GRANTS_MAX => format!("{GRANTS_MAX} block grants"),
+            UserCounter::OpenFiles if *count > OPEN_FILES_MAX => format!("{OPEN_FILES_MAX} open files"),
             _ => return Ok(user),
         };
         let text = format!("user `{user}` has the maximum of {limit}; stop some of the user's writers");
-        Err(Error::new(code, text).into())
+        Err(Error::new(ErrorCode::LimitExceeded, text).into())
+    }
+
+    /// Adds the bytes of a new grant to those of the caller.
+    ///
+    /// # Errors
+    /// `Overloaded` if they exceed `allowance`. A busy writer releases a grant within seconds, so a retry may succeed.
+    pub fn charge_bytes(&mut self, bytes: u64, allowance: u64) -> Result<(), CoreError> {
+        let user = self.charge_user(UserCounter::GrantedBytes, bytes)?;
+        if *self.user_count(UserCounter::GrantedBytes, &user)? <= allowance {
+            return Ok(());
+        }
+        let text = format!(
+            "the unfinished writes of user `{user}` have the maximum of {} in block grants, which follows the free \
+             space and `om.uncommitted_max`; stop some of the user's writers, or upload in parts over S3",
+            ByteSize(allowance)
+        );
+        Err(Error::new(ErrorCode::Overloaded, text).into())
     }
 
     /// Reverses [`Self::charge_user`] for a row that records `user`.
@@ -82,8 +90,10 @@ mod tests {
     use crate::core::command::{
         AcquireGrant, Caller, Command, CommandRequest, Layout, ObjectMetadata, OpenFile, OpenMode,
     };
-    use crate::core::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name};
+    use crate::core::test_support::{CoreFixture, Outcome, address, bucket, client, name};
     use crate::tables::grant::GrantRange;
+
+    const ALLOWANCE: u64 = 1 << 40;
 
     fn run(fixture: &mut CoreFixture, user: &str, direct: bool, command: Command) -> Outcome {
         let mut request = CommandRequest::from(command);
@@ -104,7 +114,7 @@ mod tests {
         meta::get_for_user(&fixture.store, counter, user).unwrap()
     }
 
-    /// Acquires a grant of two blocks of 50 bytes.
+    /// Acquires a grant of two blocks of 50 bytes, with three replicas.
     fn acquire(fixture: &mut CoreFixture, user: &str, direct: bool) -> Result<GrantId, ErrorCode> {
         let container = fixture.sequence + 1;
         let command = Command::AcquireGrant(AcquireGrant {
@@ -114,6 +124,7 @@ mod tests {
             ranges: vec![GrantRange { container, first_local: 0, count: 2, epoch: 1, epoch_increase: 0 }],
             ttl_ms: 1,
             min_replicas: 2,
+            allowance: ALLOWANCE,
         });
         run(fixture, user, direct, command).map(|reply| match reply {
             Op::Grant(grant) => GrantId(grant.id),
@@ -125,7 +136,7 @@ mod tests {
     fn limits_the_grants_and_their_bytes_of_each_direct_user() {
         for (counter, start, error) in [
             (UserCounter::Grants, GRANTS_MAX - 2, ErrorCode::LimitExceeded),
-            (UserCounter::GrantedBytes, SETTINGS.uncommitted_max - 200, ErrorCode::Overloaded),
+            (UserCounter::GrantedBytes, ALLOWANCE - 600, ErrorCode::Overloaded),
         ] {
             let fixture = &mut starting_at(counter, start);
             let callers = [("alice", true), ("alice", true), ("bob", true), ("alice", false)];
@@ -144,7 +155,7 @@ mod tests {
             fixture.layout = layout;
             acquire(fixture, "alice", true).unwrap()
         });
-        for (grant, remaining) in [(old, 100), (new, 0)] {
+        for (grant, remaining) in [(old, 300), (new, 0)] {
             fixture.run(Command::ReleaseGrant { holder: client(0), grant }).unwrap();
             assert_eq!(count(fixture, UserCounter::GrantedBytes, "alice"), remaining);
         }

@@ -114,6 +114,7 @@ impl Test {
             ranges: vec![GrantRange { container, first_local: 1, count: 1, epoch: 1, epoch_increase: 0 }],
             ttl_ms: 600_000,
             min_replicas: 1,
+            allowance: u64::MAX,
         }));
         let Ok(Op::Grant(grant)) = granted else { panic!("{granted:?}") };
         let id = ContainerId::new(container).unwrap().block(1).unwrap().get();

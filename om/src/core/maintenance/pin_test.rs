@@ -205,8 +205,15 @@ impl Test {
         self.next_id += 1;
         let (holder, container) = (client(0), self.next_id);
         let ranges = vec![GrantRange { container, first_local: 1, count: 8, epoch: 1, epoch_increase: 0 }];
-        let acquire =
-            AcquireGrant { holder, replication, max_block_length: LENGTH, ranges, ttl_ms: 1, min_replicas: 1 };
+        let acquire = AcquireGrant {
+            holder,
+            replication,
+            max_block_length: LENGTH,
+            ranges,
+            ttl_ms: 1,
+            min_replicas: 1,
+            allowance: u64::MAX,
+        };
         self.run(Command::AcquireGrant(acquire)).unwrap();
         let born = self.fixture.sequence;
         for block in (1..=8).map(|local| container << 24 | local) {

@@ -164,6 +164,7 @@ impl Test {
             ranges: vec![GrantRange { container, first_local: first, count, epoch: 1, epoch_increase: 0 }],
             ttl_ms: GRANT_TTL_MS,
             min_replicas: 2,
+            allowance: u64::MAX,
         }));
         let Ok(Reply::Grant(grant)) = outcome else { panic!("{outcome:?}") };
         assert_eq!((grant.min_replicas, grant.ranges.len()), (2, 1));

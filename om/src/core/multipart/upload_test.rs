@@ -26,6 +26,7 @@ fn acquire_blocks(fixture: &mut CoreFixture) -> Vec<(Block, GrantId)> {
             ranges: vec![GrantRange { container, first_local: 1, count: COUNT, epoch: 1, epoch_increase: 0 }],
             ttl_ms: 600_000,
             min_replicas: 1,
+            allowance: u64::MAX,
         }));
         let Ok(Op::Grant(grant)) = granted else { panic!("{granted:?}") };
         for local in 1..=COUNT {

@@ -98,7 +98,15 @@ impl Bucket {
         let container = self.blocks.len() as u64 + 1;
         let ranges = vec![GrantRange { container, first_local: 1, count: count as u32, epoch: 1, epoch_increase: 0 }];
         let (holder, max_block_length) = (client(0), BLOCK_LENGTH);
-        let acquire = AcquireGrant { holder, replication, max_block_length, ranges, ttl_ms: 1, min_replicas: 1 };
+        let acquire = AcquireGrant {
+            holder,
+            replication,
+            max_block_length,
+            ranges,
+            ttl_ms: 1,
+            min_replicas: 1,
+            allowance: u64::MAX,
+        };
         self.run(Command::AcquireGrant(acquire)).unwrap();
         let ids = Vec::from_iter((1..=count as u64).map(|local| container << 24 | local));
         self.blocks.extend(ids.iter().enumerate().map(|(index, id)| (*id, *copies.get(index).unwrap_or(id))));

@@ -119,6 +119,7 @@ impl Test {
             ranges: vec![range],
             ttl_ms: 1000 * DAY_MS,
             min_replicas: 1,
+            allowance: u64::MAX,
         }));
         let block = Block { id: container.block(1).unwrap().get(), epoch: 1, length, crc32c };
         (block, GrantId(self.bucket.fixture.sequence))

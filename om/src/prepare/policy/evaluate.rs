@@ -182,7 +182,7 @@ impl<'a> Evaluator<'a> {
             | Target::Tree(path)
             | Target::Status(path)
             | Target::Children(path) => path,
-            Target::Bucket | Target::Lease(_) | Target::PublicAcl | Target::NewPolicy(_) => b"",
+            Target::Bucket | Target::SomeKey | Target::Lease(_) | Target::PublicAcl | Target::NewPolicy(_) => b"",
         };
         let scope = match &self.needs.scope {
             Scope::Bucket(address) => address.to_string(),
@@ -257,6 +257,7 @@ impl<'a> Evaluator<'a> {
                 let verdict = self.rules().decide_prefix(action, prefix, &self.conditions(Query::default()));
                 verdict.ok_or_else(|| self.refuse(need, "a policy makes exceptions for some keys with that prefix"))?
             }
+            Target::SomeKey => self.rules().decide_some_key(action, &self.conditions(Query::default())),
             Target::Tree(path) => self.tree(bucket, need, path, path)?,
             Target::MovedTree(from, to) => self.tree(bucket, need, from, to)?,
             Target::Status(path) | Target::Children(path) => {

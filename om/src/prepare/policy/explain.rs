@@ -235,6 +235,8 @@ impl Probe<'_> {
             }
             (Verdict::Denied(Reason::BucketPolicy), _) => Ok(Outcome::new(false, AccessRule::BucketPolicy)),
             (Verdict::Denied(_), _) => Ok(Outcome::new(false, AccessRule::IdentityPolicy)),
+            // The listing shows only what the user may use, so it needs no `Allow`.
+            (Verdict::Unmatched, _) if matches!(op, Op::ListBuckets(_)) => self.check_native(&self.caller, required),
             // Only an owner changes a bucket's settings without a policy.
             (Verdict::Undecided, _)
                 if has_native_rules

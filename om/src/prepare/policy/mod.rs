@@ -76,8 +76,18 @@ fn check_change(
 /// Returns the check of the policies for a part of a job's work. As over S3, a user with policies needs an `Allow` for
 /// its actions in every mode. Work that has only vetoes needs none.
 pub(crate) fn check_job(needs: Needs, subject: Subject, buckets: &Arc<BucketRulesCache>) -> Result<Policies, Error> {
-    needs.check_lengths()?;
     let requires_allow = !needs.grants.is_empty();
+    check_needs(needs, subject, buckets, requires_allow)
+}
+
+/// Returns the check of the policies for actions that no request declares.
+pub(crate) fn check_needs(
+    needs: Needs,
+    subject: Subject,
+    buckets: &Arc<BucketRulesCache>,
+    requires_allow: bool,
+) -> Result<Policies, Error> {
+    needs.check_lengths()?;
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
@@ -87,7 +97,11 @@ impl Check {
         let mut allows = !needs.is_empty();
         for need in needs {
             let verdict = evaluator.evaluate(need)?;
-            if let Some(reason) = verdict.refusal().filter(|_| self.requires_allow || verdict != Verdict::Unmatched) {
+            let is_waived = match verdict {
+                Verdict::Unmatched => !self.requires_allow,
+                verdict => verdict == Verdict::OutsideSession && self.needs.is_filtered,
+            };
+            if let Some(reason) = verdict.refusal().filter(|_| !is_waived) {
                 return Err(evaluator.refuse(need, reason).into());
             }
             allows &= verdict == Verdict::Allowed;

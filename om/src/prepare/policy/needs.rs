@@ -32,6 +32,8 @@ pub enum Target {
     Entry(Bytes),
     /// All keys that can ever start with this text.
     Prefix(Bytes),
+    /// Whichever key the rules treat best, in a request that meets their conditions.
+    SomeKey,
     /// An entry and everything below it.
     Tree(Bytes),
     /// The paths that the tree at the first path has after a move to the second.
@@ -62,7 +64,7 @@ impl Target {
             | Self::Tree(path)
             | Self::Status(path)
             | Self::Children(path) => path.len(),
-            Self::Bucket | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
+            Self::Bucket | Self::SomeKey | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
         }
     }
 }
