@@ -111,7 +111,7 @@ async fn the_om_applies_denies_of_original_paths_to_calls_that_a_gateway_has_all
     let deny = [allow(&["*"]), vec![statement("Deny", "*", "lake/data/*")]].concat();
     lake.bucket_policy(deny.clone()).await;
     assert!(!is_allowed(lake.as_bob(Route::Gateway, get(trashed)).await));
-    let Reply::KeysDeleted(reply) = lake.as_bob(Route::Gateway, delete()).await.unwrap() else { panic!() };
+    let Reply::Deleted(reply) = lake.as_bob(Route::Gateway, delete()).await.unwrap() else { panic!() };
     assert!(reply.errors[0].message.contains("the bucket policy denies it"), "{reply:?}");
 
     // The path in the trash does not count as an original.

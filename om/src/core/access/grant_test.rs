@@ -252,7 +252,8 @@ fn command_examines_a_limited_number_of_entries() {
         assert!(test.check(&user(OWNER), "delete tree").is_err());
         let (required, owner) = (required_access(&request("delete tree")).unwrap().remove(0), user(OWNER));
         assert!(required.covers_tree());
-        let checked = check(&test.fixture.view(), &test.fixture.settings, &owner, &required, Extent::Limited);
+        let view = test.fixture.view();
+        let checked = check(&view, &test.fixture.settings, &owner, &required, Extent::Limited);
         assert_eq!(checked.is_err(), is_seen_by_command);
     }
 }

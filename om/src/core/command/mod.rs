@@ -29,6 +29,7 @@ pub use self::key::{
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub(crate) use self::properties::{Defined, Space, Writes};
 pub use super::access::{Caller, Member, Operation, Origin, Policies, RangerCall, RequiredAccess};
+pub use super::buckets::binding::BoundName;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::files::concat::ConcatFiles;

@@ -110,9 +110,8 @@ impl Command {
             Self::CreateBucket(CreateBucket { address, .. })
             | Self::UpdateBucket { address, .. }
             | Self::ChangeAcl { object: AclTarget::Bucket(address), .. } => defines(Bucket(address.clone()), Takes),
-            Self::DeleteBucket { address } | Self::Ranger(RangerCommand::Bind(address, _)) => {
-                defines(Bucket(address.clone()), Frees)
-            }
+            Self::DeleteBucket { address } => defines(Bucket(address.clone()), Frees),
+            Self::Ranger(RangerCommand::Bind(..)) => defines(Cluster, Frees),
 
             Self::GetSecret { .. }
             | Self::SetSecret { .. }

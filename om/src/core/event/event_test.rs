@@ -259,7 +259,7 @@ fn replaying_the_events_reproduces_the_listing() {
             succeeded += u32::from(test.fixture.run(command).is_ok());
             let events = test.take("hook");
             let keys = list::keys(&test.fixture.view(), &test.address, &om::ListKeys::default()).unwrap().keys;
-            let files = keys.into_iter().filter(|info| !info.key.ends_with(b"/") && !trash::contains(&info.key));
+            let files = keys.into_iter().filter(|info| !info.key.ends_with(b"/") && !crate::core::directories::trash::is_shared(&info.key));
             let listing: BTreeMap<Bytes, _> = files.map(|info| (info.key, (info.length, info.generation))).collect();
             for event in events {
                 if event.contents_omitted {

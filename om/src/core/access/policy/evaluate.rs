@@ -265,6 +265,7 @@ impl<'a> Evaluator<'a> {
                 Ok(verdict
                     .ok_or_else(|| self.refuse(need, "a policy makes exceptions for some keys with that prefix"))?)
             }
+            Target::SomeKey => Ok(self.rules().decide_some_key(action, &self.conditions(Query::default()))),
             Target::Tree(path) => self.tree(bucket, need, path, path),
             Target::MovedTree(from, to) => self.tree(bucket, need, from, to),
             Target::Status(path) | Target::Children(path) => {

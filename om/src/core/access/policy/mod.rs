@@ -81,8 +81,6 @@ impl Policies {
         standard: Standard,
     ) -> Result<Self, Error> {
         needs.check_lengths()?;
-        let standard =
-            if needs.is_filtered && standard == Standard::NeedsAllow { Standard::DenyOnly } else { standard };
         Ok(Self(Some(Arc::new(Check { needs, subject, buckets: buckets.clone(), standard }))))
     }
 
@@ -164,7 +162,12 @@ impl Check {
     }
 
     fn refusal(&self, verdict: Verdict) -> Option<&'static str> {
-        verdict.refusal().filter(|_| self.standard != Standard::DenyOnly || verdict != Verdict::Unmatched)
+        let is_waived = match verdict {
+            Verdict::Unmatched => self.standard == Standard::DenyOnly || self.needs.is_filtered,
+            Verdict::OutsideSession => self.needs.is_filtered,
+            _ => false,
+        };
+        verdict.refusal().filter(|_| !is_waived)
     }
 
     /// Returns whether the rules allow all of `needs`, and fails if they refuse one.
