@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{Offset, TimeZone};
 
@@ -12,12 +13,22 @@ use crate::{Request, json};
 
 pub(crate) enum Condition {
     Constant(Truth),
-    /// Ranger compares addresses as text. A value that ends in `.` or `:` had wildcards there, and is a prefix.
-    IpRange(Box<[(Box<str>, bool)]>),
+    /// The client's address is in one of the ranges.
+    IpRange(Box<[IpRange]>),
     /// The tag has expired, or with `false`, it has not.
     Expired(bool),
     /// The time is in one of the periods.
     During(Box<[Period]>),
+}
+
+/// A value of an `ip-range`. Ranger compares addresses as text, so it matches nothing with the last two forms.
+pub(crate) enum IpRange {
+    Exact(Box<str>),
+    /// The text before the final wildcards.
+    Prefix(Box<str>),
+    /// A network in CIDR notation, or an address in another form than Java's.
+    Network(IpNet),
+    Unreadable,
 }
 
 /// An interval of milliseconds since the Unix epoch, including both ends.
@@ -36,7 +47,7 @@ impl Condition {
                 if source.values.is_empty() || source.values.iter().any(is_any) {
                     return Self::Constant(Truth::Yes);
                 }
-                Self::IpRange(source.values.iter().map(|value| ip_range(value)).collect())
+                Self::IpRange(source.values.iter().map(|value| IpRange::new(value, unsupported)).collect())
             }
             Some(Evaluator::AccessedAfterExpiry) => match source.values.first().map(|it| it.to_ascii_lowercase()) {
                 Some(value) if !value.trim().is_empty() => Self::Expired(value != "no" && value != "false"),
@@ -59,11 +70,9 @@ impl Condition {
         let time_ms = i64::try_from(request.time_ms).unwrap_or(i64::MAX);
         match self {
             Self::Constant(truth) => *truth,
-            Self::IpRange(ranges) => request.address.map(java_text).map_or(Truth::Maybe, |address| {
-                let mut ranges = ranges.iter();
-                ranges
-                    .any(|(text, is_prefix)| if *is_prefix { address.starts_with(&**text) } else { address == **text })
-                    .into()
+            Self::IpRange(ranges) => request.address.map_or(Truth::Maybe, |address| {
+                let text = java_text(address);
+                Truth::any(ranges.iter().map(|range| range.contains(address, &text)))
             }),
             Self::Expired(expected) => tag
                 .and_then(|tag| tag.expiry_ms)
@@ -75,12 +84,37 @@ impl Condition {
     }
 }
 
-fn ip_range(value: &str) -> (Box<str>, bool) {
-    let wildcard = if value.contains('.') { ".*" } else { ":*" };
-    let start = value.trim_end_matches(wildcard);
-    let is_prefix = start.len() < value.len();
-    let text = if is_prefix { &value[..=start.len()] } else { value };
-    (text.to_ascii_lowercase().into(), is_prefix)
+impl IpRange {
+    fn new(value: &str, unsupported: &mut Vec<String>) -> Self {
+        let text = value.to_ascii_lowercase();
+        let (wildcard, rest, parts) = if text.contains('.') { (".*", ".0", 4_usize) } else { (":*", ":0", 8) };
+        let start = text.trim_end_matches(wildcard);
+        let is_prefix = start.len() < text.len();
+        let missing = if is_prefix { parts.saturating_sub(start.split(['.', ':']).count()).max(1) } else { 0 };
+        let first = start.to_owned() + &rest.repeat(missing);
+        if first.parse().is_ok_and(|address| java_text(address) == first) {
+            return if is_prefix { Self::Prefix(text[..=start.len()].into()) } else { Self::Exact(first.into()) };
+        }
+        unsupported.push(format!("the `ip-range` `{value}`, which Ranger matches with no address"));
+        let address = || text.trim().parse().ok().map(|address: IpAddr| IpNet::from(address));
+        text.trim().parse().ok().or_else(address).map_or(Self::Unreadable, Self::Network)
+    }
+
+    /// `text` is the [`java_text`] of `address`.
+    fn contains(&self, address: IpAddr, text: &str) -> Truth {
+        match self {
+            Self::Exact(exact) => (text == &**exact).into(),
+            Self::Prefix(prefix) => text.starts_with(&**prefix).into(),
+            Self::Network(network) => {
+                let mapped = match address {
+                    IpAddr::V4(address) => IpAddr::V6(address.to_ipv6_mapped()),
+                    IpAddr::V6(_) => address.to_canonical(),
+                };
+                Truth::from(network.contains(&address) || network.contains(&mapped)).min(Truth::Maybe)
+            }
+            Self::Unreadable => Truth::Maybe,
+        }
+    }
 }
 
 /// Formats an address as Java does, which never shortens zeros with `::`.

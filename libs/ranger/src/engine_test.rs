@@ -208,6 +208,31 @@ fn conditions_and_periods_limit_a_policy() {
 }
 
 #[test]
+fn a_range_that_ranger_cannot_match_denies_but_allows_nothing() {
+    for (range, inside, outside) in [
+        ("10.0.0.0/8", "10.1.2.3", Some("11.0.0.1")),
+        (" 10.0.0.1", "::ffff:10.0.0.1", Some("10.0.0.2")),
+        ("::1", "::1", Some("::2")),
+        ("2001:DB8::/32", "2001:db8::7", Some("10.0.0.1")),
+        ("10.*.0.1", "10.1.0.1", None),
+        ("2001:db8::*", "2001:db8::7", None),
+        ("10.0.0.1-10.0.0.9", "10.0.0.5", None),
+    ] {
+        let from = |policy| with(policy, "conditions", json!([{"type": "ip-range", "values": [range]}]));
+        let request = |address: &str| Request { address: address.parse().ok(), ..read("/") };
+        check(&[from(deny("/", "alice"))], request(inside), Denied);
+        check(&[from(allow("/", "alice"))], request(inside), Undetermined);
+        if let Some(outside) = outside {
+            check(&[from(deny("/", "alice"))], request(outside), Undetermined);
+        }
+        for policy in [deny("/", "alice"), allow("/", "alice")] {
+            let engine = engine(&[from(policy)]);
+            assert!(matches!(engine.findings(), [finding] if finding.feature.contains(range)), "{range}");
+        }
+    }
+}
+
+#[test]
 fn unsupported_features_fail_closed_and_are_reported() {
     let script = json!([{"type": "expression", "values": ["true"]}]);
     let long = format!("/{}*", "*".repeat(crate::pattern::VALUE_MAX));

@@ -378,7 +378,10 @@ impl Generator {
     fn conditions(&mut self, is_tag: bool) -> Vec<Value> {
         let mut conditions = Vec::new();
         if self.chance(12) {
-            let ranges = ["10.0.0.1", "10.0.*", "10.*.*.*", "10.*.0.1", "*.*", "2001:DB8:*", "2001:db8:0:0:0:0:0:1"];
+            let mut ranges = vec!["10.0.0.1", "10.0.*", "10.*.*.*", "*.*", "2001:DB8:*", "2001:db8:0:0:0:0:0:1"];
+            if self.is_doubtful {
+                ranges.extend(["10.*.0.1", "10.0.0.0/16", "2001:db8::1"]);
+            }
             conditions.push(json!({"type": "ip-range", "values": self.some(&[0, 1, 1, 1, 2], &ranges)}));
         }
         if is_tag && self.has_expiry && self.chance(30) {
