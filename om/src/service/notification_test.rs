@@ -64,7 +64,9 @@ async fn validates_rules_when_a_bucket_is_created_or_configured() {
     let cases = [
         ("s3v", vec![rule("open"), rule("lake")], true),
         ("s3v", vec![rule("open"); 100], true),
-        ("acme", vec![rule("open"), rule("private")], true),
+        ("acme", vec![rule("private")], true),
+        ("acme", vec![rule("open")], false),
+        ("acme", vec![rule("lake")], false),
         ("s3v", vec![rule("private")], false),
         ("s3v", vec![rule("other")], false),
         ("s3v", vec![rule("open"); 101], false),

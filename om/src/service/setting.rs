@@ -152,8 +152,9 @@ impl<L: Log> BucketService<L> {
         }
         if let Some(document) = &request.document {
             // A policy names the source of a link. It must pass here, so that the error says to update that bucket.
+            // Events come from the source's volume.
             let source = match link::follow(&self.shared.log.view(), &address) {
-                Ok((source, _)) => source.filter(|_| kind == SettingKind::Policy),
+                Ok((source, _)) => source.filter(|_| matches!(kind, SettingKind::Policy | SettingKind::Notification)),
                 Err(CoreError::Rejected(_)) => None,
                 Err(error) => return Err(error.into()),
             };

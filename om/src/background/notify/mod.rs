@@ -56,7 +56,8 @@ const LEADER_POLL_MS: u64 = 1000;
 fn accepts_volume(config: &Config, name: &str, volume: &str) -> Option<bool> {
     let webhook = config.webhooks.get(name).map(|webhook| &webhook.volumes);
     let volumes = webhook.or_else(|| config.kafka_topics.get(name).map(|topic| &topic.volumes))?;
-    Some(volumes.as_ref().is_none_or(|volumes| volumes.iter().any(|allowed| allowed == volume)))
+    let is_default = volume == ozone_common::name::S3_VOLUME;
+    Some(volumes.as_ref().map_or(is_default, |volumes| volumes.iter().any(|allowed| allowed == volume)))
 }
 
 /// Validates the notification configuration of a bucket in `volume`.
@@ -76,7 +77,7 @@ pub(crate) fn validate(config: &Config, volume: &str, document: Bytes) -> Result
         if !rule.target.starts_with("arn:") || accepts_volume(config, rules::target_name(rule), volume) != Some(true) {
             return Err(Error::invalid(format!(
                 "unable to validate the destination `{}`: expected an ARN that ends with the name of a target in \
-                 om.webhooks or om.kafka_topics that volume `{volume}` may use",
+                 om.webhooks or om.kafka_topics whose `volumes` include `{volume}`",
                 rule.target
             )));
         }

@@ -70,7 +70,7 @@ pub struct Webhook {
     pub certificate_file: Option<PathBuf>,
     /// A PEM file with the client's private key.
     pub key_file: Option<PathBuf>,
-    /// The volumes and tenants whose buckets may use the target. By default, all may.
+    /// The volumes and tenants whose buckets may use the target. By default, only `s3v` may.
     pub volumes: Option<Vec<String>>,
     /// Maximum number of events in a request.
     pub records_per_request: u32,
@@ -185,7 +185,7 @@ pub struct KafkaTopic {
     pub password: Option<Secret>,
     /// A file that contains the password.
     pub password_file: Option<PathBuf>,
-    /// The volumes and tenants whose buckets may use the target. By default, all may.
+    /// The volumes and tenants whose buckets may use the target. By default, only `s3v` may.
     pub volumes: Option<Vec<String>>,
     /// Timeout for connecting, and for a request.
     pub timeout: TimeSpan,
