@@ -27,7 +27,7 @@ POLICIES = {
 
 
 @pytest.mark.parametrize("kind", POLICIES)
-def test_a_denied_purge_changes_nothing_and_a_drop_can_be_undone(kind):
+def test_a_deny_on_a_tables_files_protects_its_entry(kind):
     with (
         scratch_directory() as directory,
         secure_cluster(directory, write_policies(directory, kind, kind, 1, POLICIES[kind])) as testbed,
@@ -38,16 +38,23 @@ def test_a_denied_purge_changes_nothing_and_a_drop_can_be_undone(kind):
         own = User("admin", variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
         users = (own, testbed.cluster.create_user("bob"))
         admin, bob = (Rest(variables["OZONE_S3_ENDPOINT"], user, "lake") for user in users)
+        admin.call("POST", "namespaces", {"namespace": ["free"]})
+        own_table = bob.create("free", "own")
         for namespace in ("whole", "part"):
             admin.call("POST", "namespaces", {"namespace": [namespace]})
             table, created = f"namespaces/{namespace}/tables/pay", admin.create(namespace, "pay")
             file = created["metadata"]["location"].split("/", 3)[3] + "/data/a"
             testbed.admin.write("lake", file, DATA)
 
-            status, body = bob.attempt("DELETE", f"{table}?purgeRequested=true")
-            assert status == 403, body
+            names = [{"namespace": [namespace], "name": name} for name in ("pay", "other")]
+            changes = [("DELETE", f"{table}?purgeRequested=true"), ("DELETE", table)]
+            changes.append(("POST", "tables/rename", dict(zip(("source", "destination"), names, strict=True))))
+            if namespace == "whole":
+                own_file = {"name": "pay", "metadata-location": own_table["metadata-location"], "overwrite": True}
+                changes.append(("POST", "namespaces/whole/register", own_file))
+            for change in changes:
+                status, body = bob.attempt(*change)
+                assert status == 403, (change, body)
             assert admin.call("GET", table)["metadata"] == created["metadata"]
-            bob.call("DELETE", table)
             assert can_read(testbed.admin, "lake", file)
-            again = {"name": "pay", "metadata-location": created["metadata-location"]}
-            assert admin.call("POST", f"namespaces/{namespace}/register", again)["metadata"] == created["metadata"]
+        bob.call("DELETE", "namespaces/free/tables/own")

@@ -114,6 +114,28 @@ def test_a_writer_needs_only_the_location_of_the_namespace_and_loses_no_table_th
     assert writer.load_table("sales.t").scan().to_arrow() == ROWS
 
 
+def test_a_deny_on_a_tables_location_stops_every_change_of_its_entry(lake, bob):
+    warehouse = Warehouse(lake, "frozen")
+    location = warehouse.catalog.create_table("sales.t", ROWS.schema).location()
+    denial = {"Effect": "Deny", "Principal": {"AWS": "bob"}, "Action": WRITE}
+    warehouse.share(*WRITE, denials=[denial | {"Resource": f"arn:aws:s3:::{location.removeprefix('s3://')}/*"}])
+    writer = warehouse.open(bob)
+    with pytest.raises(exceptions.ForbiddenError):
+        writer.drop_table("sales.t")
+    with pytest.raises(exceptions.ForbiddenError):
+        writer.rename_table("sales.t", "sales.u")
+    elsewhere = "s3://frozen/sales/elsewhere"
+    for update in [
+        {"action": "set-location", "location": elsewhere},
+        {"action": "set-properties", "updates": {"write.metadata.path": elsewhere}},
+    ]:
+        commit = {"requirements": [], "updates": [update]}
+        assert Rest(lake.endpoint, bob, "frozen").attempt("POST", "namespaces/sales/tables/t", commit)[0] == 403
+    writer.create_table("sales.own", ROWS.schema)
+    writer.rename_table("sales.own", "sales.renamed")
+    writer.drop_table("sales.renamed")
+
+
 def test_a_purge_spares_a_table_that_its_user_cannot_see(lake, bob):
     warehouse = Warehouse(lake, "hidden")
     warehouse.share(*WRITE)

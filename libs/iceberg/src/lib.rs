@@ -33,4 +33,4 @@ pub use document::DOCUMENT_MAX;
 pub use error::{Error, ErrorKind, Result};
 pub use restore::{StoredTable, TableName};
 pub use route::{Call, Route, config};
-pub use warehouse::{Condition, Listed, Object, Page, Properties, Warehouse, Write};
+pub use warehouse::{Change, Condition, Listed, Object, Page, Properties, Warehouse, Write};
