@@ -120,6 +120,9 @@ impl Apply {
                 crate::sh::replication::warn(&connection, &replication).await;
             }
             warn_without_kms(&self.cluster, &changes);
+            for warning in changes.iter().flat_map(Change::policy_warnings) {
+                print_stderr(format_args!("warning: {warning}"));
+            }
             Ok(())
         });
         // After a failure, the changes that were made before it are still printed.

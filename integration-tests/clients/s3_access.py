@@ -93,7 +93,7 @@ def policies_of_users_and_groups_count_within_a_second():
         within_a_second("AccessDenied", read)
         fails("DELETE_CONFLICT", "s3", "policy", "delete", "access-none")
         fails("NO_SUCH_ENTITY", "s3", "policy", "attach", "access-absent", "-u", BOB)
-        fails("MALFORMED_POLICY_DOCUMENT", "s3", "policy", "create", "access-bad", "-", text=policy("s3:GetObjekt"))
+        fails("MALFORMED_POLICY_DOCUMENT", "s3", "policy", "create", "access-bad", "-", text=policy("s3:GetObjekt", effect="Deny"))
         fails("PERMISSION_DENIED", "s3", "policy", "detach", "access-none", "-u", BOB, "--as", BOB)
     finally:
         for name in ("access-read", "access-none"):

@@ -153,7 +153,7 @@ def nobody_known_may_do_what_is_said():
         same([may("list_objects_v2"), may("get_object", Key="k"), may("put_object", Key="new")], [True, False, True])
         s3.put_object_acl(Bucket=name, Key="k", ACL="public-read")
         same([may("get_object", Key="k"), may("get_object_acl", Key="k")], [True, False])
-        refused(400, "MalformedPolicy", "put_bucket_policy", Bucket=name, Policy=policy.replace("GetObject", "GetObjekt"))
+        refused(400, "MalformedPolicy", "put_bucket_policy", Bucket=name, Policy=policy.replace("GetObject", "GetObjekt").replace("Allow", "Deny"))
     finally:
         for found in s3.list_objects_v2(Bucket=name).get("Contents", []):
             s3.delete_object(Bucket=name, Key=found["Key"])

@@ -81,10 +81,15 @@ test("an admin gives a new user access through a group, and deletes her", async 
   await click(page, "Cancel");
   await click(page, "Edit");
   const document = await page.getByRole("dialog").getByLabel("Document").inputValue();
-  await fill(page, "Document", document.replace("s3:GetObjectTagging", "s3:PutObjct"));
+  const misspelt = document.replace("s3:GetObjectTagging", "s3:PutObjct");
+  await fill(page, "Document", misspelt.replaceAll("Allow", "Deny"));
   await click(page, "Save policy");
   await expect(page.getByRole("alert")).toContainText("unknown action s3:PutObjct");
   await checkPage(page, "edit-policy");
+  await fill(page, "Document", misspelt);
+  await submit(page, "Save policy");
+  await expect(page.getByText("unknown action")).toContainText("s3:PutObjct");
+  await click(page, "Edit");
   await fill(page, "Document", document.replace("s3:GetObjectTagging", "s3:PutObject"));
   await submit(page, "Save policy");
   await expectStatus(cluster, user, "PUT", "access-data/in*/b", 200);

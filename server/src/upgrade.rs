@@ -32,9 +32,17 @@ pub fn access_report(om: &Database, settings: &Settings, is_secure: bool, limit:
         enforces_acls: settings.om.acl_enabled.unwrap_or(is_secure),
         has_metrics_token: settings.om.metrics_token_file.is_some(),
         has_directory: settings.om.ldap.is_set(),
+        has_kms: !settings.s3.kms.is_empty(),
+        names_volumes: targets_with_volumes(settings),
         providers: providers(settings),
     };
     report::build(&om.rows(), &settings, limit)
+}
+
+fn targets_with_volumes(settings: &Settings) -> Vec<String> {
+    let webhooks = settings.om.webhooks.iter().map(|(name, webhook)| (name, &webhook.volumes));
+    let topics = settings.om.kafka_topics.iter().map(|(name, topic)| (name, &topic.volumes));
+    webhooks.chain(topics).filter(|(_, volumes)| volumes.is_some()).map(|(name, _)| name.clone()).collect()
 }
 
 /// Returns the sections of the OpenID Connect providers, each with whether its user names may be unverified addresses.

@@ -44,7 +44,7 @@ pub(super) fn form(token_file: Option<&Path>, ldap_user: Option<&str>) -> Result
     Ok(match (token_file, ldap_user) {
         // O3 has no roles, but the protocol requires one.
         (Some(file), _) => Some(format!(
-            "Action=AssumeRoleWithWebIdentity&RoleArn=arn:aws:iam:::role/login&RoleSessionName={SESSION_NAME}\
+            "Action=AssumeRoleWithWebIdentity&RoleArn=arn:aws:iam:::role/any&RoleSessionName={SESSION_NAME}\
              &WebIdentityToken={}",
             encode(&read_token(file)?)
         )),

@@ -5,6 +5,7 @@ use std::io::Read;
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1::{self as om, IdentityChange};
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
@@ -109,10 +110,12 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
             Self::Create { name, file } => {
-                let document = Some(read_document(&file)?);
+                let document = read_document(&file)?;
+                let warnings = ozone_server::apply::policy_warnings(&document);
                 cluster.run(Manager::Om, None, async |connection| {
-                    let put = om::PutPolicy { name: name.clone(), document };
+                    let put = om::PutPolicy { name: name.clone(), document: Some(document) };
                     connection.client.put_policy(&connection.context(), put).await?;
+                    warnings.iter().for_each(|warning| print_stderr(format_args!("warning: {warning}")));
                     Ok(output.line(format_args!("policy {name} saved"))?)
                 })
             }

@@ -217,7 +217,7 @@ impl Provider {
         let body = form(&[
             ("Action", "AssumeRoleWithWebIdentity"),
             ("Version", "2011-06-15"),
-            ("RoleArn", "arn:aws:iam:::role/console"),
+            ("RoleArn", "arn:aws:iam:::role/any"),
             ("RoleSessionName", "console"),
             ("DurationSeconds", &seconds.to_string()),
             ("WebIdentityToken", id_token),

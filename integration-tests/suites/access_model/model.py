@@ -17,6 +17,8 @@ PUBLIC_GROUPS = ("ALL_USERS", "AUTHENTICATED_USERS")
 # The permission in an S3 ACL that grants an action, and whether it must be in the bucket's ACL or in the object's.
 BUCKET_PERMISSIONS = {"ListBucket": "READ", "PutObject": "WRITE", "DeleteObject": "WRITE"}
 OBJECT_PERMISSIONS = {"GetObject": "READ", "PutObjectAcl": "WRITE_ACP"}
+# Neither ownership nor a wildcard allows these actions.
+REPLICA_WRITES = ("ReplicateObject", "ReplicateDelete")
 
 
 @dataclass(frozen=True)
@@ -380,7 +382,7 @@ class Rules:
             return True
         stored = None if action in BUCKET_PERMISSIONS else bucket.entry(key) or Object("?", b"", [])
         owner = stored.owner if stored and bucket.has_s3_acls else bucket.owner
-        if owner in user.names and not user.needs_policy:
+        if owner in user.names and not user.needs_policy and action not in REPLICA_WRITES:
             return True
         is_bucket_owners = owner == bucket.owner or {owner, bucket.owner} <= set(user.names)
         if is_bucket_owners and self.bucket_policy_allows(user, bucket, action, key):
@@ -495,6 +497,8 @@ def is_public(policy):
 
 def is_about(statement, user, action):
     is_named = statement.principal in (None, "*", *user.names)
+    if action in REPLICA_WRITES and statement.effect == "Allow":
+        return is_named and action in statement.actions
     return is_named and any(fnmatchcase(action, pattern) for pattern in statement.actions)
 
 

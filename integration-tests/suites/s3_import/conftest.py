@@ -45,6 +45,12 @@ class Store:
         assert result.returncode == code, result.stderr + result.stdout
         return json.loads(result.stdout or "{}") | {"lines": result.stderr}
 
+    def allow_replica_writes(self, bucket):
+        """Sets the grant that an import adds only to an empty bucket."""
+        allow = {"Sid": "OzoneImport", "Effect": "Allow", "Principal": {"AWS": self.keys["AWS_ACCESS_KEY_ID"]}}
+        allow |= {"Action": ["s3:ReplicateObject", "s3:ReplicateDelete"], "Resource": f"arn:aws:s3:::{bucket}/*"}
+        self.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [allow]}))
+
     def but(self, **changes):
         return replace(self, **changes)
 

@@ -189,6 +189,7 @@ def test_an_import_deletes_nothing_that_site_replication_wrote(minio, o3, site):
     for line in (f"stop {primary}", f"promote {bucket} --force", f"stop {bucket}"):
         site(line)
     ids = {key: minio.s3.put_object(Bucket=bucket, Key=key, Body=b"x")["VersionId"] for key in ("stale", "stays")}
+    o3.allow_replica_writes(bucket)
     o3.pull(minio, bucket)
     minio.s3.delete_object(Bucket=bucket, Key="stale", VersionId=ids["stale"])
     assert o3.pull(minio, bucket, "--delete")["deleted"] == 1
@@ -299,6 +300,7 @@ def test_minio_gets_each_version_once_and_an_import_brings_back_only_its_own(min
     site(f"stop {bucket}")
     before = listing(o3.s3, bucket)[0]
     minio.s3.put_object(Bucket=bucket, Key="cold", Body=b"written in MinIO")
+    o3.allow_replica_writes(bucket)
     assert o3.pull(minio, bucket)["copied"] == 1
     assert len(listing(o3.s3, bucket)[0]) == len(before) + 1
     assert o3.pull(minio, bucket)["copied"] == 0
@@ -324,6 +326,7 @@ def test_equal_versions_with_full_metadata_are_told_apart(request, name, o3, sit
     site(f"stop {bucket}")
     assert listing(target.s3, bucket)[0] == copies[:1] + copies[2:]
     target.s3.put_object(Bucket=bucket, Key="k", Body=b"same", Metadata=options["Metadata"])
+    o3.allow_replica_writes(bucket)
     assert o3.pull(target, bucket, "--quick", "--skip-settings")["copied"] == 1
 
 

@@ -45,6 +45,8 @@ def test_versions_tags_and_locks_arrive_and_follow_their_changes(request, name, 
     target, random, s3, bucket = request.getfixturevalue(name), Random(SEED), o3.s3, f"to-{name}"
     create(o3, bucket)
     create(target, "copy")
+    if target is o3:
+        o3.allow_replica_writes("copy")
     write_randomly(s3, bucket, random, 20, has_lock=True, deletes_absent_keys=target is o3)
     parts = {1: random.randbytes(5 * MIB + 7), 2: b"end"}
     upload(s3, bucket, "parts", parts, Tagging="a=b", ChecksumAlgorithm="CRC32", ObjectLockLegalHoldStatus="ON")
@@ -77,6 +79,19 @@ def test_versions_tags_and_locks_arrive_and_follow_their_changes(request, name, 
         wait_for("the rollback is reported", lambda: "current only here" in str(site(f"status {bucket} --keys")))
     s3.delete_bucket_replication(Bucket=bucket)
     assert status(o3, bucket, "parts") is None
+
+
+@pytest.mark.soak
+def test_the_owner_of_an_ordinary_destination_learns_the_grant_that_she_needs(o3, site):
+    create(o3, "origin", "owned")
+    site("remote set self --allow /s3v", o3)
+    put_rule(o3, "origin", "self", "owned")
+    o3.s3.put_object(Bucket="origin", Key="k", Body=b"x")
+    wait_for("the cure is reported", lambda: "add this statement" in str(site("status origin --keys")))
+    o3.allow_replica_writes("owned")
+    site("resync origin")
+    wait_for("the key is sent", lambda: status(o3, "origin", "k"), expected="COMPLETED")
+    o3.s3.delete_bucket_replication(Bucket="origin")
 
 
 @pytest.mark.soak

@@ -51,7 +51,7 @@ def test_throughput_and_lag(directory, network, cleanup, size):
     connect(east.first.machine, west.first.machine, cleanup)
     east.start()
     west.start()
-    west.site(f"demote {BUCKET}")
+    west.site(f"demote {BUCKET} --writer alice")
     east.apply(west.as_remote())
     data, count = os.urandom(size), int(RATE * SECONDS / size)
     for number in range(count):

@@ -310,6 +310,8 @@ def test_an_import_knows_its_copies_after_a_failover(sides, minio):
     switch(east, west)
     minio.s3.delete_object(Bucket="moved", Key="deleted")
     stores[1].pull(minio, "moved", "--skip-settings", "--verify", code=5)
+    # The replication of a single bucket leaves out its policy, which has the import's grant.
+    stores[1].allow_replica_writes("moved")
     stores[1].pull(minio, "moved", "--skip-settings", "--delete")
     stores[1].pull(minio, "moved", "--skip-settings", "--verify")
     assert [it["Key"] for it in stores[1].s3.list_objects_v2(Bucket="moved")["Contents"]] == ["kept", "own"]
@@ -318,7 +320,8 @@ def test_an_import_knows_its_copies_after_a_failover(sides, minio):
 def test_an_owners_rule_pairs_an_ordinary_vault_and_takes_part_in_a_switch(sides):
     east, west = sides
     own, vault = east.clients["s3v"], west.clients["s3v"]
-    allow = {"Effect": "Allow", "Principal": {"AWS": "mover"}, "Action": "s3:*"}
+    allow = {"Effect": "Allow", "Principal": {"AWS": "mover"}}
+    allow["Action"] = ["s3:*", "s3:ReplicateObject", "s3:ReplicateDelete"]
     allow["Resource"] = ["arn:aws:s3:::data", "arn:aws:s3:::data/*"]
     vault.put_bucket_policy(Bucket="data", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
     default = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 30}}}

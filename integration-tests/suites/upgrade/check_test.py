@@ -136,13 +136,14 @@ def test_readers_of_snapshots_are_named_until_the_upgrade_is_finalized(directory
     development.unpack("7ef85f68-level-2", directory)
     with development.started(directory) as cluster:
         variables = as_admin(cluster)
-        # The bucket has a public policy.
+        # The bucket has a public policy, and the cluster a KMS.
         cluster.ozone("sh", "snapshot", "create", "/s3v/open", "s")
         report = check(variables)
-        assert report["ready"] and subjects(report).keys() == {"SNAPSHOT_POLICIES", "PUBLIC_PAST"}
+        assert report["ready"] and subjects(report).keys() == {"SNAPSHOT_POLICIES", "PUBLIC_PAST", "PUBLIC_KMS"}
         assert all("bucket /s3v/open" in found for found in subjects(report).values())
         assert "need no acceptance" in output(admin(variables, "upgrade check"))
-    assert check({}, "--data", directory / "data")["changes"] == report["changes"]
+    with_kms = {"OZONE__S3__KMS": f"file:{directory}/data/kms.keys"}
+    assert check(with_kms, "--data", directory / "data")["changes"] == report["changes"]
     with development.started(directory) as cluster:
         variables = as_admin(cluster)
         output(admin(variables, "upgrade finalize --yes"))

@@ -24,6 +24,7 @@ macro_rules! actions {
     };
 }
 
+// ORDER: the actions on objects come last, from `GetObject` on.
 actions! {
     ListAllMyBuckets CreateBucket DeleteBucket TagResource
     ListBucket ListBucketVersions ListBucketMultipartUploads GetBucketLocation
@@ -47,6 +48,17 @@ actions! {
 }
 
 impl Action {
+    /// Returns whether the action's resource is an object, and not a bucket.
+    pub(crate) const fn is_on_object(self) -> bool {
+        self as u8 >= Self::GetObject as u8
+    }
+
+    /// Returns whether the action lets its user choose the ID, time and ETag of a version. Only admins, and statements
+    /// that name it in full, have such an action.
+    pub const fn is_replica_write(self) -> bool {
+        matches!(self, Self::ReplicateObject | Self::ReplicateDelete)
+    }
+
     /// Returns this action's counterpart for specific versions.
     pub(crate) const fn on_versions(self) -> Option<Self> {
         match self {
@@ -61,8 +73,11 @@ impl Action {
     }
 }
 
+/// The actions that only MinIO has.
+const MINIO_ACTIONS: [&str; 3] = ["ForceDeleteBucket", "PutObjectFanOut", "ResetBucketReplicationState"];
+
 /// S3 actions that a policy may name although no request to this server uses them. A name that is in no list of this
-/// module is rejected as a typo.
+/// module counts as a typo.
 const UNUSED_ACTIONS: &str = "\
     AllowVendedLogDeliveryForResource AssociateAccessGrantsIdentityCenter CreateAccessGrant \
     CreateAccessGrantsInstance CreateAccessGrantsLocation CreateAccessPoint CreateAccessPointForObjectLambda \
@@ -113,15 +128,28 @@ impl fmt::Display for Action {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct ActionSet(u128);
 
-const _: () = assert!(Action::ALL.len() <= 128);
+const _: () = assert!(Action::ALL.len() < 128);
 
 impl ActionSet {
+    /// Returns the actions for which `is_member` holds.
+    pub fn of(is_member: impl Fn(Action) -> bool) -> Self {
+        Self(Action::ALL.iter().filter(|action| is_member(**action)).fold(0, |set, action| set | 1 << *action as u8))
+    }
+
+    pub const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub const fn intersects(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+
     pub const fn contains(self, action: Action) -> bool {
         self.0 >> action as u8 & 1 == 1
     }
 
     pub const fn complement(self) -> Self {
-        Self(!self.0)
+        Self(!self.0 & ((1 << Action::ALL.len()) - 1))
     }
 
     /// Adds the actions that match a case-insensitive pattern such as `s3:Get*`. Returns what the pattern names, or
@@ -134,11 +162,13 @@ impl ActionSet {
             Some((service, _)) => return is_service_name(service).then_some(Named::OtherService(service)),
         };
         let is_match = |name: &str| glob::matches(names.as_bytes(), name.as_bytes(), Case::Insensitive);
-        let matched = Action::ALL.iter().filter(|action| is_match(action.name()));
-        let matched = matched.fold(0u128, |set, action| set | 1 << *action as u8);
-        self.0 |= matched;
-        if matched != 0 || UNUSED_ACTIONS.split(' ').any(is_match) {
+        let matched = Self::of(|action| is_match(action.name()));
+        self.0 |= matched.0;
+        if !matched.is_empty() {
             return Some(Named::Actions);
+        }
+        if UNUSED_ACTIONS.split(' ').chain(MINIO_ACTIONS).any(is_match) {
+            return Some(Named::Unused);
         }
         OPERATION_NAMES.split(' ').any(is_match).then_some(Named::Operation)
     }
@@ -149,10 +179,18 @@ impl ActionSet {
 pub(crate) enum Named<'a> {
     /// At least one S3 action.
     Actions,
+    /// Only actions of Amazon S3 or MinIO that O3 lacks.
+    Unused,
     /// An S3 operation whose action has another name, such as `s3:HeadBucket`.
     Operation,
     /// Actions of this service, which is not S3.
     OtherService(&'a str),
+}
+
+/// Returns whether `pattern` matches an action that only MinIO has.
+pub(crate) fn is_minio_action(pattern: &str) -> bool {
+    let matches = |name| glob::matches(pattern.as_bytes(), format!("s3:{name}").as_bytes(), Case::Insensitive);
+    MINIO_ACTIONS.into_iter().any(matches)
 }
 
 /// Returns whether `name` has the form of a service's prefix, such as `kms` or `s3-object-lambda`.

@@ -306,6 +306,7 @@ fn authorize_on_bucket(
     // If ACLs are disabled, the bucket owner owns all objects.
     let object_owner = object.filter(|_| acls_enabled).map_or(bucket.owner, |object| object.owner);
     let is_owner = match owner_scope(action) {
+        _ if action.is_replica_write() => requester.is_admin,
         OwnerScope::Bucket => owns_bucket,
         OwnerScope::Object => owns(object_owner),
         OwnerScope::Upload => owns_bucket || object.is_some_and(|upload| owns(upload.owner)),

@@ -302,6 +302,16 @@ impl Condition {
         }
     }
 
+    /// Returns the name of a key that no request has, if the condition needs it.
+    pub fn missing_key(&self) -> Option<&str> {
+        match &self.key {
+            ConditionKey::AlwaysAbsent(name) | ConditionKey::Unavailable(name) if !self.evaluate(&EmptyContext) => {
+                Some(name)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns whether the condition refers to a property of the object that a request creates.
     pub fn describes_new_object(&self) -> bool {
         self.key.describes_new_object()

@@ -2,8 +2,8 @@
 //! User Guide, "AWS global condition context keys").
 //!
 //! Condition keys are typed and never share a map with the request's headers, so a header cannot spoof a value such as
-//! the source address. An unknown key is rejected, because ignoring a condition would grant the access that the
-//! condition restricts.
+//! the source address. A condition on an unknown key is never ignored, because that would grant the access that it
+//! restricts.
 
 use crate::policy::PolicyError;
 

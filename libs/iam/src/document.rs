@@ -17,6 +17,13 @@ pub(crate) struct Document {
     pub statement: OneOrMany<Statement>,
 }
 
+/// The policies of a session that has both a role and a session policy.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+pub(crate) struct Intersection {
+    pub all_of: [Document; 2],
+}
+
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase", expecting = "a statement object")]
 pub(crate) struct Statement {

@@ -10,6 +10,7 @@ use ozone_proto::om::v1 as om;
 use crate::alias::{Aliases, BucketNames, deleter_of, is_in_trash, may_contain_trash, plain_original};
 use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requester, Rules, authorize, explicit_deny};
 use crate::principal::{arn_of, plain_name, short_name};
+use crate::service::{ServiceAction, ServiceRequest};
 use crate::{Action, Assumption, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
@@ -257,6 +258,28 @@ impl<'a> Evaluator<'a> {
         let at =
             |key: &[u8]| self.decide(action, Query { key: Some(key), owner: Some(""), ..Query::default() }, context);
         is_uniform.then(|| at(prefix).min(at(&[prefix, UNNAMED].concat())))
+    }
+
+    /// Returns the reason for refusing `action` on the SSE-KMS key or the role `name`, or `None` if it may proceed.
+    pub fn service_refusal(
+        &self,
+        action: ServiceAction,
+        name: &str,
+        context: &dyn RequestContext,
+    ) -> Option<&'static str> {
+        if self.caller.user.is_empty() && !self.caller.is_admin {
+            return Some("the request is anonymous");
+        }
+        let request = ServiceRequest { action, name, bucket: self.scope.name, context: &Context::new(self, context) };
+        let denies = |policy: &Policy| policy.denies_service(self.requester(), &request);
+        let reason = if self.caller.policies.into_iter().flatten().chain(self.caller.restrictions).any(denies) {
+            Reason::IdentityPolicy
+        } else if self.caller.session.is_some_and(denies) {
+            Reason::SessionPolicy
+        } else {
+            self.scope.bucket?.policy.is_some_and(denies).then_some(Reason::BucketPolicy)?
+        };
+        Verdict::Denied(reason).refusal()
     }
 
     /// Returns the policies of the caller, the session and the bucket.

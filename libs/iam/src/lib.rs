@@ -34,6 +34,12 @@ mod policy;
 mod principal;
 #[cfg(test)]
 mod published_test;
+mod review;
+#[cfg(test)]
+mod review_test;
+mod service;
+#[cfg(test)]
+mod service_test;
 pub mod session;
 mod stored;
 
@@ -54,6 +60,7 @@ pub use date::parse_calendar_time;
 pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, UNNAMED, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
-pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
+pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, intersection};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
-pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};
+pub use service::ServiceAction;
+pub use stored::{BucketAccess, acl_from_om, stored_identity_policy, stored_session_policy};

@@ -132,6 +132,10 @@ fn reference_decision(
     if matching_policy.is_some_and(|case| !case.3) && !(bucket_owner && manages_policy) {
         return false;
     }
+    // None of the policies names these actions in full.
+    if ["ReplicateObject", "ReplicateDelete"].contains(&action) {
+        return admin;
+    }
     if identity_allows == Some(true) {
         return true;
     }

@@ -1,15 +1,28 @@
 //! Validates policy documents and compiles them into statements that are fast to evaluate.
 
-use crate::action::{Action, ActionSet, Named, is_service_name};
+use crate::action::{Action, ActionSet, Named, is_minio_action, is_service_name};
 use crate::authorize::{AccessRequest, Requester};
-use crate::condition::{Condition, RequestContext};
+use crate::condition::{Condition, EmptyContext, RequestContext};
 use crate::condition_key::ConditionKey;
-use crate::document::{self, Document, Effect, Entries, OneOrMany, Scalar};
+use crate::document::{self, Document, Effect, Entries, Intersection, OneOrMany, Scalar};
 use crate::glob::{Case, Pattern, Syntax, matches};
 use crate::principal::{Principals, is_role_arn, plain_user};
+use crate::review::{Finding, Review};
+use crate::service::{self, Restriction, Selection, ServiceAction, ServiceRequest};
 
 /// LIMIT: Maximum size of a policy document in bytes. S3 allows 20 KB.
 pub const POLICY_LENGTH_MAX: usize = 20 << 10;
+/// Starts an [`intersection`]. No policy that a user can submit starts like this.
+const INTERSECTION: &str = r#"{"AllOf":["#;
+
+/// Returns the document of a session policy that allows only what both identity policies allow.
+pub fn intersection(one: &str, other: &str) -> String {
+    format!("{INTERSECTION}{},{}]}}", without_mark(one), without_mark(other))
+}
+
+fn without_mark(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+}
 
 /// An error that describes why a policy document is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -40,6 +53,12 @@ struct Statement {
     conditions: Vec<Condition>,
     /// The name of an element that is meant to restrict access, but matches no request to this server.
     unenforceable: Option<String>,
+    /// What a `Deny` says about the actions of other services.
+    restrictions: Vec<Restriction>,
+    /// The parts that have no effect.
+    findings: Vec<Finding>,
+    /// Whether release 0.3.0 fails to parse the statement.
+    is_new_form: bool,
 }
 
 /// The result of evaluating one policy for a request.
@@ -66,6 +85,8 @@ pub enum Statements {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Policy {
     statements: Vec<Statement>,
+    /// In an [`intersection`], the index of the second policy's first statement.
+    second: Option<usize>,
     is_public: bool,
     needs_existing_tags: bool,
 }
@@ -79,7 +100,7 @@ impl Policy {
         Self::parse(text, Some(bucket))
     }
 
-    /// Parses an identity or session policy.
+    /// Parses an identity policy, or a session policy that a user submits.
     ///
     /// # Errors
     /// Fails if the document is too long or invalid.
@@ -87,13 +108,33 @@ impl Policy {
         Self::parse(text, None)
     }
 
+    /// Parses the policy of an existing session, which may be an [`intersection`].
+    ///
+    /// # Errors
+    /// Fails if the document is invalid.
+    pub fn parse_session_policy(text: &str) -> Result<Self, PolicyError> {
+        if !text.starts_with(INTERSECTION) {
+            return Self::parse_identity_policy(text);
+        }
+        let Intersection { all_of: [one, other] } = from_json(text)?;
+        let (one, other) = (Self::compile(one, None)?, Self::compile(other, None)?);
+        Ok(Self {
+            second: Some(one.statements.len()),
+            needs_existing_tags: one.needs_existing_tags || other.needs_existing_tags,
+            statements: [one.statements, other.statements].concat(),
+            is_public: false,
+        })
+    }
+
     fn parse(text: &str, bucket: Option<&str>) -> Result<Self, PolicyError> {
         if text.len() > POLICY_LENGTH_MAX {
             let message = format!("a policy of {} bytes exceeds the maximum of {POLICY_LENGTH_MAX}", text.len());
             return Err(PolicyError::new(message));
         }
-        let document: Document = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| PolicyError::new(format!("invalid policy: {error}")))?;
+        Self::compile(from_json(text)?, bucket)
+    }
+
+    fn compile(document: Document, bucket: Option<&str>) -> Result<Self, PolicyError> {
         let allow_variables = match document.version.as_deref() {
             None | Some("2008-10-17") => false,
             Some("2012-10-17") => true,
@@ -111,6 +152,7 @@ impl Policy {
                 .iter()
                 .any(|statement| statement.conditions.iter().any(Condition::uses_existing_tags)),
             statements,
+            second: None,
         })
     }
 
@@ -118,15 +160,57 @@ impl Policy {
     /// keep their meaning.
     ///
     /// # Errors
-    /// Fails if the policy has a restriction that this server cannot enforce, or if a time such as `20300304` could be
-    /// either a date or a number of seconds.
+    /// Fails if the policy has a restriction that matches nothing or that this server cannot enforce, or if a time such
+    /// as `20300304` could be either a date or a number of seconds.
     pub fn validate_new(self) -> Result<Self, PolicyError> {
         if let Some(name) = self.statements.iter().find_map(Statement::unenforceable) {
             let message = format!("the restriction on `{name}` cannot be enforced, because no request matches it");
             return Err(PolicyError::new(message));
         }
         self.statements.iter().flat_map(|statement| &statement.conditions).try_for_each(Condition::reject_ambiguous)?;
-        Ok(self)
+        let refusal = self.findings().find(|(_, finding)| finding.is_refusal).map(|(text, _)| PolicyError::new(text));
+        refusal.map_or(Ok(self), Err)
+    }
+
+    /// Describes each part of the policy that has no effect, or less than its author may expect.
+    pub fn warnings(&self) -> Vec<String> {
+        let unlisted = self.statements.iter().flat_map(Statement::opened_buckets).filter(|bucket| !self.lists(bucket));
+        let unlisted = unlisted.map(|bucket| {
+            let arn = format!("arn:aws:s3:::{}", String::from_utf8_lossy(bucket));
+            format!("`{arn}/*` does not cover the bucket itself, as it does in MinIO; to allow listing, add `{arn}`")
+        });
+        self.findings().map(|(text, _)| text).chain(unlisted).collect()
+    }
+
+    fn findings(&self) -> impl Iterator<Item = (String, &Finding)> {
+        self.statements.iter().zip(1_usize..).flat_map(|(statement, number)| {
+            statement.findings.iter().map(move |finding| (format!("statement {number}: {}", finding.text), finding))
+        })
+    }
+
+    /// Returns whether an `Allow` may let somebody list `bucket`.
+    fn lists(&self, bucket: &[u8]) -> bool {
+        let mut allows = self.statements.iter().filter(|statement| statement.effect == Effect::Allow);
+        allows.any(|it| it.actions.contains(Action::ListBucket) && it.covers(bucket, &EmptyContext))
+    }
+
+    /// Returns whether the policy has a form that release 0.3.0 cannot parse, and takes for a `Deny` of everything.
+    pub fn is_new_form(&self) -> bool {
+        self.second.is_some() || self.statements.iter().any(|statement| statement.is_new_form)
+    }
+
+    /// Returns whether the policy can deny `action` to anybody.
+    pub fn may_deny(&self, action: ServiceAction) -> bool {
+        let mut restrictions = self.statements.iter().flat_map(|statement| &statement.restrictions);
+        restrictions.any(|restriction| restriction.action == action && restriction.can_match())
+    }
+
+    pub(crate) fn denies_service(&self, requester: Requester<'_>, request: &ServiceRequest<'_>) -> bool {
+        self.statements.iter().any(|statement| {
+            statement.restrictions.iter().any(|restriction| restriction.covers(request))
+                && statement.names(requester)
+                && statement.conditions.iter().all(|condition| condition.holds(false, request))
+        })
     }
 
     /// Returns whether the policy grants any access to the public (S3 User Guide, "The meaning of public").
@@ -213,20 +297,25 @@ impl Policy {
         resource: &[u8],
         context: &dyn RequestContext,
     ) -> PolicyOutcome {
-        let mut outcome = PolicyOutcome::NoMatch;
-        for statement in &self.statements {
-            if outcome == PolicyOutcome::Allow && statement.effect == Effect::Allow {
+        let mut is_allowed = [false, self.second.is_none()];
+        for (index, statement) in self.statements.iter().enumerate() {
+            let is_allowed = &mut is_allowed[usize::from(self.second.is_some_and(|start| index >= start))];
+            if *is_allowed && statement.effect == Effect::Allow {
                 continue;
             }
             if statement.applies(requester, action, resource, context) {
                 match statement.effect {
-                    Effect::Allow => outcome = PolicyOutcome::Allow,
+                    Effect::Allow => *is_allowed = true,
                     Effect::Deny => return PolicyOutcome::Deny,
                 }
             }
         }
-        outcome
+        if is_allowed == [true; 2] { PolicyOutcome::Allow } else { PolicyOutcome::NoMatch }
     }
+}
+
+fn from_json<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, PolicyError> {
+    serde_json::from_str(without_mark(text)).map_err(|error| PolicyError::new(format!("invalid policy: {error}")))
 }
 
 fn exactly_one_of<T>(plain: Option<T>, negated: Option<T>, name: &str) -> Result<(T, bool), PolicyError> {
@@ -238,8 +327,8 @@ fn exactly_one_of<T>(plain: Option<T>, negated: Option<T>, name: &str) -> Result
     }
 }
 
-/// Parses a resource ARN into a pattern for the part after `arn:aws:s3:::`, which is a bucket or a bucket and a key.
-fn parse_resource(text: &str, bucket: Option<&str>, allow_variables: bool) -> Result<Pattern, PolicyError> {
+/// Returns the part of a resource ARN after `arn:aws:s3:::`, which is a bucket or a bucket and a key.
+fn resource_name<'a>(text: &'a str, bucket: Option<&str>) -> Result<&'a str, PolicyError> {
     let malformed = || PolicyError::new(format!("the resource `{text}` is not an S3 ARN"));
     let name = match text.splitn(6, ':').collect::<Vec<_>>()[..] {
         ["*"] | ["arn", _, "s3" | "*", "*"] | ["arn", _, "s3" | "*", "" | "*", "*"] => "*",
@@ -252,7 +341,7 @@ fn parse_resource(text: &str, bucket: Option<&str>, allow_variables: bool) -> Re
             return Err(PolicyError::new(format!("the resource `{text}` is not in the bucket `{bucket}`")));
         }
     }
-    Pattern::parse(name, Syntax { wildcards: true, variables: allow_variables })
+    Ok(name)
 }
 
 /// Returns whether `text` is the ARN of an S3 resource that O3 does not have, such as an access point.
@@ -279,6 +368,9 @@ impl Statement {
             resources: Resources::Include(Vec::new()),
             conditions: Vec::new(),
             unenforceable: None,
+            restrictions: Vec::new(),
+            findings: Vec::new(),
+            is_new_form: false,
         };
         match (bucket, source.principal, source.not_principal) {
             (None, None, None) => {}
@@ -287,22 +379,54 @@ impl Statement {
         }
         let (OneOrMany(names), not_action) = exactly_one_of(source.action, source.not_action, "Action")?;
         let services = statement.set_actions(&names, not_action)?;
-        let (OneOrMany(arns), not_resource) = exactly_one_of(source.resource, source.not_resource, "Resource")?;
+        let is_foreign = !not_action && services.len() == names.len();
+        let (OneOrMany(arns), not_resource) = match (source.resource, source.not_resource) {
+            // MinIO's statements for its admin API, KMS and STS have no resource.
+            (None, None) if is_foreign => {
+                statement.is_new_form = true;
+                (OneOrMany(vec!["*".to_owned()]), false)
+            }
+            (plain, negated) => exactly_one_of(plain, negated, "Resource")?,
+        };
         if names.is_empty() || arns.is_empty() {
             return Err(PolicyError::new("a statement has an empty list of actions or resources"));
         }
-        if !not_action && services.len() == names.len() {
-            // The statement is for other services alone. It applies to no request, and keeps its place for `explain`.
-            return Ok(Self { principals: None, unenforceable: None, ..statement });
+        let selection = Selection {
+            actions: (&names, not_action),
+            resources: (&arns, not_resource),
+            is_bucket_policy: bucket.is_some(),
+            allow_variables,
+        };
+        let is_deny = statement.effect == Effect::Deny;
+        if is_deny {
+            statement.restrictions.extend(ServiceAction::ALL.iter().filter_map(|it| Restriction::of(*it, selection)));
         }
         let spans_services =
             !services.is_empty() || bucket.is_none() && (not_action || names.iter().any(|name| name == "*"));
-        let is_foreign =
-            |arn: &str| spans_services && is_other_service_arn(arn) || bucket.is_none() && is_s3_control_arn(arn);
-        let patterns = arns.iter().filter(|arn| !is_foreign(arn));
-        let patterns = patterns.map(|arn| parse_resource(arn, bucket, allow_variables)).collect::<Result<_, _>>()?;
+        let is_elsewhere = |arn: &str| {
+            is_foreign || spans_services && is_other_service_arn(arn) || bucket.is_none() && is_s3_control_arn(arn)
+        };
+        let resources = arns.iter().filter(|arn| !is_elsewhere(arn));
+        let resources = resources.map(|arn| resource_name(arn, bucket).map(|name| (arn.as_str(), name)));
+        let resources = &resources.collect::<Result<Vec<_>, _>>()?;
+        let syntax = Syntax { wildcards: true, variables: allow_variables };
+        let patterns = resources.iter().map(|(_, name)| Pattern::parse(name, syntax)).collect::<Result<_, _>>()?;
         statement.resources = if not_resource { Resources::Exclude(patterns) } else { Resources::Include(patterns) };
-        statement.set_conditions(source.condition, &services, allow_variables)?;
+        let (actions, restrictions) = (statement.actions, &statement.restrictions);
+        statement.findings = Review { is_deny, selection, actions, resources, restrictions }.findings();
+        if is_foreign && statement.restrictions.is_empty() {
+            // The statement applies to no request, and keeps its place for `explain`.
+            return Ok(Self { principals: None, unenforceable: None, ..statement });
+        }
+        if !is_deny {
+            let is_named = |action: Action| names.iter().any(|name| name.eq_ignore_ascii_case(&action.to_string()));
+            statement.actions = ActionSet::of(|it| actions.contains(it) && (!it.is_replica_write() || is_named(it)));
+        }
+        match statement.set_conditions(source.condition, &services, allow_variables) {
+            // Earlier releases stored such a statement unread. It applies as if the other conditions held.
+            Err(error) if is_foreign => statement.findings.push(Finding { text: error.to_string(), is_refusal: true }),
+            parsed => parsed?,
+        }
         Ok(statement)
     }
 
@@ -345,7 +469,9 @@ impl Statement {
         let mut services = Vec::new();
         for name in names {
             match self.actions.add(name) {
-                None => return Err(PolicyError::new(format!("unknown action `{name}`"))),
+                None if self.restricts(is_negated) => return Err(PolicyError::new(format!("unknown action `{name}`"))),
+                None => self.is_new_form = true,
+                Some(Named::Unused) => self.is_new_form |= is_minio_action(name),
                 Some(Named::Operation) if self.restricts(is_negated) => {
                     let message =
                         format!("`{name}` is an operation and restricts nothing; name the action that it needs");
@@ -374,7 +500,16 @@ impl Statement {
                 let prefix = name.split(':').next().unwrap_or_default();
                 let key = match ConditionKey::parse(&name) {
                     Err(_) if services.iter().any(|service| service.eq_ignore_ascii_case(prefix)) => {
+                        if self.restricts_services() && service::is_unsupported_key(&name) {
+                            self.unenforceable = Some(name.clone());
+                        }
+                        service::ignore_regions(&name, &mut values);
                         ConditionKey::AlwaysAbsent(name)
+                    }
+                    Err(error) if self.effect == Effect::Allow => {
+                        self.findings.push(Finding::warning(format!("it allows nothing, because of the {error}")));
+                        (self.actions, self.is_new_form) = (ActionSet::default(), true);
+                        continue;
                     }
                     key => key?,
                 };
@@ -387,10 +522,36 @@ impl Statement {
                     let arns: Vec<String> = users.map(|user| format!("arn:aws:iam::{user}:root")).collect();
                     values.extend(arns);
                 }
-                self.conditions.push(Condition::parse(&operator, key, &values, allow_variables)?);
+                let condition = Condition::parse(&operator, key, &values, allow_variables)?;
+                if let Some(name) = condition.missing_key().filter(|name| !self.knows_key(name)) {
+                    self.findings.push(Finding::warning(format!("it never applies, because no request has `{name}`")));
+                }
+                self.conditions.push(condition);
             }
         }
         Ok(())
+    }
+
+    fn restricts_services(&self) -> bool {
+        self.restrictions.iter().any(Restriction::can_match)
+    }
+
+    /// Returns whether the requests of another service that the statement restricts have the condition key `name`.
+    fn knows_key(&self, name: &str) -> bool {
+        service::is_via_service(name) && self.restricts_services()
+    }
+
+    /// Returns the buckets on all of whose objects the statement allows `s3:*`.
+    fn opened_buckets(&self) -> impl Iterator<Item = &[u8]> {
+        let is_open = self.effect == Effect::Allow
+            && matches!(self.resources, Resources::Include(_))
+            && [Action::ListBucket, Action::GetObject, Action::PutObject].iter().all(|it| self.actions.contains(*it))
+            // A warning about `s3:ListBucket` itself already has the cure.
+            && self.findings.is_empty();
+        self.patterns().iter().filter(move |_| is_open).filter_map(|pattern| match pattern {
+            Pattern::Prefix(prefix) => prefix.strip_suffix(b"/").filter(|bucket| !bucket.contains(&b'/')),
+            _ => None,
+        })
     }
 
     /// Returns whether the statement's principal includes `requester`.
@@ -403,15 +564,15 @@ impl Statement {
         patterns
     }
 
+    fn covers(&self, resource: &[u8], context: &dyn RequestContext) -> bool {
+        self.patterns().iter().any(|pattern| pattern.matches(resource, Case::Sensitive, context))
+            != matches!(self.resources, Resources::Exclude(_))
+    }
+
     fn applies(&self, requester: Requester<'_>, action: Action, resource: &[u8], context: &dyn RequestContext) -> bool {
-        let matches_any =
-            |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.matches(resource, Case::Sensitive, context));
         self.actions.contains(action)
             && self.names(requester)
-            && match &self.resources {
-                Resources::Include(patterns) => matches_any(patterns),
-                Resources::Exclude(patterns) => !matches_any(patterns),
-            }
+            && self.covers(resource, context)
             && self.conditions.iter().all(|condition| condition.holds(self.effect == Effect::Allow, context))
     }
 
@@ -477,7 +638,7 @@ mod tests {
             (r#""Effect": "Allow", "Principal": "*", "Resource": "*""#, "missing Action"),
             (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject""#, "missing Resource"),
             (r#""Effect": "Allow", "Principal": "*", "Action": [], "Resource": "*""#, "empty list"),
-            (r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObjekt", "Resource": "*""#, "unknown action"),
+            (r#""Effect": "Deny", "Principal": "*", "Action": "s3:GetObjekt", "Resource": "*""#, "unknown action"),
             (r#""Effect": "Allow", "NotPrincipal": {"AWS": "bob"}, "Action": "*", "Resource": "*""#, "everyone else"),
             (
                 r#""Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:aws:s3:::c/*""#,

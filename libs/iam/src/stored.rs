@@ -3,7 +3,7 @@
 
 use ozone_proto::om::v1 as om;
 
-use crate::{Acl, Bucket, Grant, Grantee, Ownership, Permission, Policy, PublicAccessBlock};
+use crate::{Acl, Bucket, Grant, Grantee, Ownership, Permission, Policy, PolicyError, PublicAccessBlock};
 
 /// A policy that denies everything. It stands in for a bucket policy that cannot be parsed, so that the only possible
 /// operation is to replace that policy. It is simple enough that no later version can misread it.
@@ -112,7 +112,16 @@ pub fn acl_from_om(acl: &om::S3Acl) -> Acl {
 
 /// Parses a stored identity policy of `user`. A policy that this version cannot parse denies everything.
 pub fn stored_identity_policy(user: &str, document: &str) -> Policy {
-    Policy::parse_identity_policy(document).unwrap_or_else(|error| {
+    or_deny_all(user, Policy::parse_identity_policy(document))
+}
+
+/// Like [`stored_identity_policy`], for the policy of a session.
+pub fn stored_session_policy(user: &str, document: &str) -> Policy {
+    or_deny_all(user, Policy::parse_session_policy(document))
+}
+
+fn or_deny_all(user: &str, parsed: Result<Policy, PolicyError>) -> Policy {
+    parsed.unwrap_or_else(|error| {
         tracing::error!(user, %error, "failed to parse identity policy; denying all access");
         let deny_all = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
         Policy::parse_identity_policy(deny_all).expect("the deny-all policy is valid")

@@ -20,6 +20,7 @@ mod copier;
 mod erase;
 mod error;
 mod foreign;
+mod grant;
 mod import;
 mod listing;
 mod metadata;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use ozone_s3::replica::OBJECT_COUNT;
+use ozone_s3::replica::{MISSING_GRANT, OBJECT_COUNT, SUPPORTED};
 use quick_xml::Reader;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::copier::Copier;
 use crate::error::{Error, Result};
-use crate::listing::Kind;
+use crate::grant;
+use crate::listing::{Kind, Listing};
 use crate::report::Outcome;
 use crate::store::{Bucket, text};
 
@@ -189,12 +190,29 @@ impl Copier {
             self.record(Outcome::Copied, "bucket");
         }
         if !is_missing || self.may_write() {
-            if !self.target.request(Method::HEAD).fetch().await?.headers().contains_key(ozone_s3::replica::SUPPORTED) {
+            let headers = self.target.request(Method::HEAD).fetch().await?.into_parts().0.headers;
+            if !headers.contains_key(SUPPORTED) {
                 return Err(Error::Unsupported);
             }
             self.target_kind = Kind::Versions;
+            if let Some(missing) = text(&headers, MISSING_GRANT).filter(|_| self.may_write()) {
+                match self.grant_if_empty(missing).await {
+                    // The user may have a narrower grant. If not, the error of each write names the missing one.
+                    Err(error) if error.status() == 403 => {}
+                    granted => granted?,
+                }
+            }
         }
         Ok(is_missing)
+    }
+
+    /// Allows the user's replica writes in a bucket that has no versions yet, and so no history to forge.
+    async fn grant_if_empty(&self, missing: &str) -> Result<()> {
+        if Listing::new(&self.target, self.target_kind, b"").next().await?.is_some() {
+            return Ok(());
+        }
+        let policy = grant::add(&self.target_setting("policy").await?.text, vec![grant::decode(missing)?])?;
+        self.target.request(Method::PUT).query("policy", "").submit(&policy).await.map(drop)
     }
 
     /// Copies the remaining settings, and reports those that cannot be copied.
@@ -242,6 +260,7 @@ impl Copier {
                 text = text.replace(&format!(">{}<", escape(old)), &format!(">{}<", escape(new)));
             }
             ("policy", ..) => {
+                text = grant::split(&text)?.0;
                 for end in ['"', '/', '\\'] {
                     let arn = |bucket: &Bucket| format!("\"arn:aws:s3:::{}{end}", bucket.name);
                     text = text.replace(&arn(&self.source), &arn(&self.target));
@@ -270,7 +289,13 @@ impl Copier {
         if document.text.trim().is_empty() || document.values.is_empty() && resource != "publicAccessBlock" {
             return Ok(());
         }
-        let existing = self.target_setting(resource).await?.values;
+        let (existing, grants) = match self.target_setting(resource).await? {
+            policy if resource == "policy" => {
+                let (rest, grants) = grant::split(&policy.text)?;
+                (Document::parse(rest)?.values, grants)
+            }
+            other => (other.values, Vec::new()),
+        };
         if existing == document.values {
             return Ok(());
         }
@@ -279,7 +304,7 @@ impl Copier {
             return Ok(());
         }
         if self.may_write() {
-            self.target.request(Method::PUT).query(resource, "").submit(&document.text).await?;
+            self.target.request(Method::PUT).query(resource, "").submit(&grant::add(&document.text, grants)?).await?;
         }
         self.record(if existing.is_empty() { Outcome::Copied } else { Outcome::Updated }, resource);
         if resource == "lifecycle" {

@@ -16,6 +16,11 @@ pub const ETAG: &str = "x-amz-ozone-replica-etag";
 pub const AFTER: &str = "x-amz-ozone-replica-after";
 /// The response header of HeadBucket and of a replica write. A server that omits it ignores the other headers.
 pub const SUPPORTED: &str = "x-ozone-replica-writes";
+/// The response header of HeadBucket for a user who may make no replica writes. It has, in base64, the statement for
+/// the bucket policy that would allow them.
+pub const MISSING_GRANT: &str = "x-ozone-replica-grant";
+/// The `Sid` of that statement.
+pub const GRANT_SID: &str = "OzoneImport";
 /// Marks any write of site replication. A replica takes only such writes, and a primary none.
 pub const OTHER_SITE: &str = "x-amz-ozone-replica-site";
 /// The volume of the bucket, in all requests to a site that knows pairs. It also gives the bucket's writer its rights.

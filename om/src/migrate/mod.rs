@@ -23,6 +23,7 @@ use std::ops::Bound;
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::Policy;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{SettingKind, om_response::Op};
 
@@ -33,7 +34,7 @@ pub(crate) use self::authors::{keep_replication_authors, presumed_author};
 pub(crate) use self::inodes::lacks_inode_index;
 pub(crate) use self::statistics::{is_counted, lacks_statistics, statistics_cursor};
 use crate::core::CoreError;
-use crate::core::command::Command;
+use crate::core::command::{Address, Command};
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::{LAYOUT, LAYOUT_FLOOR, decode};
@@ -94,7 +95,32 @@ pub(crate) fn check_layout(layout: u32) -> Result<(), Error> {
 pub(crate) fn admit_command(layout: u32, command: &Command) -> Result<(), Error> {
     match command {
         Command::Checkpoint { .. } | Command::AcceptRollback { .. } | Command::ReleaseRestore => Ok(()),
+        _ if layout < LAYOUT && stores_new_policy_form(command) => {
+            check_layout(layout)?;
+            require_finalized(layout, "a policy with an unknown name, or with a form of MinIO's,")
+        }
         _ => check_layout(layout),
+    }
+}
+
+/// Fails if `feature` needs a form that the latest release cannot read, and that release may still run.
+pub(crate) fn require_finalized(layout: u32, feature: &str) -> Result<(), Error> {
+    let text = || format!("{feature} needs `ozone admin upgrade finalize`, because release 0.3.0 cannot read it");
+    if layout >= LAYOUT { Ok(()) } else { Err(Error::new(ErrorCode::NotSupported, text())) }
+}
+
+fn stores_new_policy_form(command: &Command) -> bool {
+    let of_bucket = |address: &Address, kind: SettingKind, document: &[u8]| {
+        let parse = || Policy::parse_bucket_policy(&String::from_utf8_lossy(document), address.bucket.as_str());
+        kind == SettingKind::Policy && parse().is_ok_and(|policy| policy.is_new_form())
+    };
+    match command {
+        Command::PutPolicy { document: Some(document), .. } => {
+            Policy::parse_identity_policy(document).is_ok_and(|policy| policy.is_new_form())
+        }
+        Command::PutSetting { address, kind, document: Some(document), .. } => of_bucket(address, *kind, document),
+        Command::CreateBucket(new) => new.settings.iter().any(|(kind, it)| of_bucket(&new.address, *kind, it)),
+        _ => false,
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Policy, is_federated_name, plain_name, stored_identity_policy};
+use ozone_iam::{Policy, is_federated_name, plain_name, stored_identity_policy, stored_session_policy};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::TenantRole;
 use parking_lot::Mutex;
@@ -192,7 +192,7 @@ impl PrincipalCache {
         if let Some(policy) = self.sessions.lock().get(document) {
             return policy.clone();
         }
-        let policy = Arc::new(stored_identity_policy(user, document));
+        let policy = Arc::new(stored_session_policy(user, document));
         let mut sessions = self.sessions.lock();
         if sessions.len() >= ENTRIES_MAX {
             sessions.clear();

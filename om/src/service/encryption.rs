@@ -13,6 +13,7 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_encryption::{
     DataKey, FrameDecryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, generate_salt, segment, stored_length,
 };
+use ozone_iam::ServiceAction;
 use ozone_kms::{DEFAULT_KEY, Kms, KmsError};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
@@ -24,6 +25,7 @@ use crate::core::files::file;
 use crate::core::{CoreError, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::prepare::policy::needs::Scope;
 use crate::tables::key::{MetaRow, SegmentRow};
 
 /// LIMIT: maximum number of keys in one `IssueSegmentKeys`.
@@ -48,24 +50,81 @@ fn chooses_salts(context: &Context<'_>) -> bool {
     context.identity.authenticated && context.identity.role == PeerRole::Gateway
 }
 
+impl Context<'_> {
+    /// Returns whether the call is an S3 gateway's, and policies that the gateway does not know apply to it.
+    pub(super) fn is_beyond_gateway(&self) -> bool {
+        self.identity.has_passed_policies() && !self.policies.is_empty()
+    }
+}
+
+/// Returns the purpose of a writer's keys. They decrypt nothing that exists, even if they derive from an existing key.
+fn writing(address: &Address) -> (Scope, ServiceAction) {
+    (Scope::Bucket(address.clone()), ServiceAction::GenerateDataKey)
+}
+
 impl<L: Log> EncryptionService<L> {
     fn kms(&self) -> Result<&dyn Kms, Error> {
         let text = "SSE-KMS is not available: the OM's settings lack `s3.kms`";
         self.kms.as_deref().ok_or_else(|| Error::new(ErrorCode::NotSupported, text))
     }
 
-    async fn unwrap_data_key(&self, user: &str, encryption: &om::Encryption) -> Result<DataKey, Error> {
+    /// Fails if a policy denies the caller `action` on the SSE-KMS key `key`.
+    async fn check_key_use(
+        &self,
+        context: &Context<'_>,
+        (scope, action): (Scope, ServiceAction),
+        key: &str,
+    ) -> Result<(), Error> {
+        // The policies of the rule's author have decided the lookup.
+        if context.identity.is_site_worker {
+            return Ok(());
+        }
+        let rights = self.access.caller_rights(context).await?;
+        let key = key.to_owned();
+        self.shared.read_blocking(move |view| rights.check_key(view, scope, action, &key)).await
+    }
+
+    /// Checks an S3 gateway's use of an object's SSE-KMS key, if the gateway does not know all of its user's policies.
+    /// That is so behind a link into the user's tenant.
+    pub(super) async fn check_for_gateway(
+        &self,
+        context: &Context<'_>,
+        (bucket, action): (&Option<om::BucketAddress>, ServiceAction),
+        meta: Option<&om::ObjectMeta>,
+    ) -> Result<(), Error> {
+        let encryption = meta.and_then(|meta| meta.encryption.as_ref()).filter(|encryption| encryption.kind == SSE_KMS);
+        let Some(encryption) = encryption.filter(|_| context.is_beyond_gateway()) else { return Ok(()) };
+        let scope = Scope::Bucket(convert::address(bucket.clone())?);
+        Box::pin(self.check_key_use(context, (scope, action), &encryption.key)).await
+    }
+
+    async fn unwrap_data_key(
+        &self,
+        context: &Context<'_>,
+        purpose: (Scope, ServiceAction),
+        encryption: &om::Encryption,
+    ) -> Result<DataKey, Error> {
+        let user = &context.identity.user;
         let unsupported = |text: &str| Err(Error::new(ErrorCode::NotSupported, text));
         match encryption.kind {
             SSE_S3 => cluster_key::unwrap(&self.access.key_ring, encryption),
-            SSE_KMS => self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error),
+            SSE_KMS => {
+                self.check_key_use(context, purpose, &encryption.key).await?;
+                self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error)
+            }
             SSE_C => unsupported("the key is encrypted with SSE-C: it can be read only over S3, with its customer key"),
             _ => unsupported("the key has a kind of encryption that this OM does not know"),
         }
     }
 
     /// Generates the data key of a new object from an encoded `DefaultEncryption`.
-    async fn generate_data_key(&self, user: &str, default: Bytes) -> Result<(DataKey, om::Encryption), Error> {
+    async fn generate_data_key(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        default: Bytes,
+    ) -> Result<(DataKey, om::Encryption), Error> {
+        let user = &context.identity.user;
         let invalid = || Error::invalid("the bucket's default encryption is malformed; set it again");
         let om::DefaultEncryption { algorithm, key, bucket_key, .. } =
             om::DefaultEncryption::decode(default).map_err(|_| invalid())?;
@@ -73,6 +132,7 @@ impl<L: Log> EncryptionService<L> {
             "AES256" => cluster_key::generate(&self.access.key_ring, &*self.shared.env.rng),
             "aws:kms" => {
                 let key = if key.is_empty() { DEFAULT_KEY.to_owned() } else { key };
+                self.check_key_use(context, writing(address), &key).await?;
                 let (data_key, wrapped) = self.kms()?.generate_key(user, &key).await.map_err(kms_error)?;
                 let bucket_key = bucket_key == Some(true);
                 Ok((data_key, om::Encryption { kind: SSE_KMS, key, wrapped, bucket_key, ..Default::default() }))
@@ -110,7 +170,7 @@ impl<L: Log> EncryptionService<L> {
             Err(error) if error.code == ErrorCode::PermissionDenied => return Ok(None),
             checked => checked?,
         }
-        Ok(Some(self.generate_data_key(&context.identity.user, default).await?.1))
+        Ok(Some(self.generate_data_key(context, address, default).await?.1))
     }
 
     pub(super) async fn issue_segment_keys(
@@ -120,7 +180,7 @@ impl<L: Log> EncryptionService<L> {
     ) -> Result<Bytes, Error> {
         let om::IssueSegmentKeys { bucket, lease, encryption, count } = request;
         let address = convert::address(bucket)?;
-        let user = &context.identity.user;
+        let target = &address.clone();
         if count > ISSUED_KEYS_MAX {
             return Err(Error::invalid(format!("request for {count} keys exceeds the maximum of {ISSUED_KEYS_MAX}")));
         }
@@ -130,16 +190,18 @@ impl<L: Log> EncryptionService<L> {
                     .shared
                     .read_blocking(move |view| encryption::bucket_default(view, &find_bucket(view, &address)?));
                 match read.await? {
-                    Some(default) => Some(self.generate_data_key(user, default).await?),
+                    Some(default) => Some(self.generate_data_key(context, target, default).await?),
                     None => None,
                 }
             }
             (0, Some(encryption)) => {
                 convert::check_encryption(&encryption)?;
-                Some((self.unwrap_data_key(user, &encryption).await?, encryption))
+                Some((self.unwrap_data_key(context, writing(target), &encryption).await?, encryption))
             }
             _ => match self.shared.read_blocking(move |view| file::encryption_of_lease(view, &address, lease)).await? {
-                Some(encryption) => Some((self.unwrap_data_key(user, &encryption).await?, encryption)),
+                Some(encryption) => {
+                    Some((self.unwrap_data_key(context, writing(target), &encryption).await?, encryption))
+                }
                 None => None,
             },
         };
@@ -163,11 +225,17 @@ impl<L: Log> EncryptionService<L> {
 
     /// Adds the keys for the plaintext `range` to the lookup of an encrypted key. A failure is reported in the response,
     /// because a caller that needs only the metadata or the block locations can do without the keys.
-    pub(super) async fn add_segment_keys(&self, context: &Context<'_>, found: &mut om::KeyFound, range: Range<u64>) {
+    pub(super) async fn add_segment_keys(
+        &self,
+        context: &Context<'_>,
+        scope: Scope,
+        found: &mut om::KeyFound,
+        range: Range<u64>,
+    ) {
         let Some(encryption) = found.info.as_ref().and_then(|info| info.meta.as_ref()?.encryption.as_ref()) else {
             return;
         };
-        match self.unwrap_data_key(&context.identity.user, encryption).await {
+        match self.unwrap_data_key(context, (scope, ServiceAction::Decrypt), encryption).await {
             Ok(data_key) => segment::derive_keys(&mut found.segments, &range, &data_key, &encryption.context),
             Err(error) => found.key_error = Some(error.into()),
         }
@@ -178,14 +246,19 @@ impl<L: Log> EncryptionService<L> {
     ///
     /// If decryption fails, the reply stays as it is. The writer needs its lease to close the file, and learns the cause
     /// from a lookup.
-    pub(super) async fn decrypt_opened(&self, context: &Context<'_>, stored: Bytes) -> Result<Bytes, Error> {
+    pub(super) async fn decrypt_opened(
+        &self,
+        context: &Context<'_>,
+        address: Address,
+        stored: Bytes,
+    ) -> Result<Bytes, Error> {
         let Op::FileOpened(mut opened) = decode_reply(stored.clone())? else { return Ok(stored) };
         let mut found = om::KeyFound { info: opened.info.clone(), ..Default::default() };
         found.segments = segment::list(&found);
         let Some(length) = found.segments.first().map(|only| only.length).filter(|_| !opened.inline.is_empty()) else {
             return Ok(stored);
         };
-        self.add_segment_keys(context, &mut found, 0..length).await;
+        self.add_segment_keys(context, Scope::Bucket(address), &mut found, 0..length).await;
         let decrypt = || {
             found.key_error.map_or(Ok(()), |error| Err(Error::from(error)))?;
             FrameDecryptor::new(&found.segments, &(0..length))?.0.decrypt_all(std::mem::take(&mut opened.inline))

@@ -60,7 +60,7 @@ impl<L: Log> FileService<L> {
             own.erasure_coding = coding.map(|coding| coding.map_or(0, Replication::number));
         }
         let open = OpenFile {
-            address,
+            address: address.clone(),
             path: convert::key(request.path)?,
             holder: context.lease_holder(request.holder),
             mode,
@@ -74,7 +74,9 @@ impl<L: Log> FileService<L> {
         }
         let hide_lease = mode == OpenMode::Create && !request.report_lease;
         match self.shared.propose_change(context, Command::OpenFile(open)).await {
-            Ok(opened) if mode == OpenMode::Append => Box::pin(self.encryption.decrypt_opened(context, opened)).await,
+            Ok(opened) if mode == OpenMode::Append => {
+                Box::pin(self.encryption.decrypt_opened(context, address, opened)).await
+            }
             Err(error) if error.code == ErrorCode::LeaseHeld && hide_lease => {
                 Err(Error::new(ErrorCode::KeyAlreadyExists, error.message))
             }
@@ -119,9 +121,10 @@ impl<L: Log> FileService<L> {
         let om::ResumeFile { bucket, lease, holder, epoch } = request;
         convert::name(&holder, "a writer")?;
         let holder = context.lease_holder(holder);
-        let resume = Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch };
+        let address = convert::address(bucket)?;
+        let resume = Command::ResumeFile { address: address.clone(), lease, holder, epoch };
         let opened = self.shared.propose_change(context, resume).await?;
-        Box::pin(self.encryption.decrypt_opened(context, opened)).await
+        Box::pin(self.encryption.decrypt_opened(context, address, opened)).await
     }
 
     pub(super) async fn set_write_stream(

@@ -140,6 +140,7 @@ mod tests {
 
     use super::*;
     use crate::service::service_test::{ServiceFixture, client, gateway, setup};
+    use crate::tables::{LAYOUT, LAYOUT_FLOOR};
 
     const READ_POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
 
@@ -157,6 +158,23 @@ mod tests {
         RequestOp::ChangeIdentity(om::ChangeIdentity { name: name.into(), group, change: 1, what: "read".into() })
     }
 
+    #[tokio::test]
+    async fn forms_that_the_last_release_cannot_read_wait_for_the_finalization() {
+        let fixture = setup(1000, |_| ());
+        let role = |session_policy: &str| {
+            let (role, session_policy) = ("readonly".into(), session_policy.into());
+            RequestOp::LookupSecret(om::LookupSecret { role, session_policy, ..Default::default() })
+        };
+        let misspelt = READ_POLICY.replace("Get*", "Gte");
+        for (layout, expected) in [(LAYOUT_FLOOR, Some(ErrorCode::NotSupported)), (LAYOUT, None)] {
+            fixture.om.shared.log.layout.store(layout, std::sync::atomic::Ordering::Relaxed);
+            call_as(&fixture, "root", put_policy(READ_POLICY)).await.unwrap();
+            call_as(&fixture, "", role("")).await.unwrap();
+            assert_eq!(call_as(&fixture, "root", put_policy(&misspelt)).await.err(), expected);
+            assert_eq!(call_as(&fixture, "", role(READ_POLICY)).await.err(), expected);
+        }
+    }
+
     async fn lookup_secret(setup: &ServiceFixture, request: om::LookupSecret) -> om::Secret {
         match call_as(setup, "", RequestOp::LookupSecret(request)).await.unwrap() {
             Op::Secret(secret) => secret,
@@ -170,7 +188,7 @@ mod tests {
         for (document, expected) in [
             (READ_POLICY, Ok(())),
             ("{}", Err(ErrorCode::MalformedPolicy)),
-            (&READ_POLICY.replace("Get*", "Gte"), Err(ErrorCode::MalformedPolicy)),
+            (&READ_POLICY.replace("Get*", "Gte").replace("Allow", "Deny"), Err(ErrorCode::MalformedPolicy)),
             (&format!("{READ_POLICY}{}", " ".repeat(POLICY_LENGTH_MAX)), Err(ErrorCode::MalformedPolicy)),
         ] {
             assert_eq!(call_as(&fixture, "root", put_policy(document)).await.map(|_| ()), expected, "{document}");

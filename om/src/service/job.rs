@@ -8,10 +8,12 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::Action;
+use ozone_encryption::SSE_KMS;
+use ozone_iam::{Action, ServiceAction};
 use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
 use ozone_ranger::{Access, Kind, Outcome};
+use prost::Message;
 
 use super::read_check::CallerRights;
 use super::{AccessService, Context, reply};
@@ -20,7 +22,7 @@ use crate::core::buckets::link;
 use crate::core::command::{Address, Caller, RequiredAccess};
 use crate::core::queries::read::{self, KeySelector};
 use crate::core::ranger::Ranger;
-use crate::core::{CoreError, NamespaceView, empty_response, find_bucket};
+use crate::core::{CoreError, NamespaceView, empty_response, encryption, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::prepare::policy::needs::{self, Need, Needs, Scope, Target};
@@ -112,21 +114,37 @@ fn ranger_refusal(
     Ok(None)
 }
 
-/// Checks that no policy refuses the tags of the version that `lookup` finds, because replication sends them with it.
-fn check_sent_tags(view: &NamespaceView<'_>, rights: &CallerRights, lookup: &om::LookupKey) -> Result<(), CoreError> {
+/// Checks that no policy refuses the tags or the SSE-KMS key of the version that `lookup` finds, because replication
+/// sends the version decrypted and with its tags.
+fn check_sent(view: &NamespaceView<'_>, rights: &CallerRights, lookup: &om::LookupKey) -> Result<(), CoreError> {
     let address = convert::address(lookup.bucket.clone())?;
     let selector = KeySelector { version: convert::version(&lookup.version)?, ..KeySelector::default() };
-    let has_tags = match read::find_key(view, &address, &convert::key(lookup.key.clone())?, selector) {
-        Ok(found) => found.row.meta.is_some_and(|meta| !meta.tags.is_empty()),
+    let meta = match read::find_key(view, &address, &convert::key(lookup.key.clone())?, selector) {
+        Ok(found) => found.row.meta.unwrap_or_default(),
         // The lookup itself reports a missing version.
-        Err(CoreError::Rejected(_)) => false,
+        Err(CoreError::Rejected(_)) => return Ok(()),
         Err(stop) => return Err(stop),
     };
-    if has_tags {
+    if !meta.tags.is_empty() {
         let version = Target::Key(lookup.key.clone(), lookup.version.clone());
         check_policies(view, rights, needs::bucket(&lookup.bucket)?.veto(Action::GetObjectVersionTagging, version))?;
     }
-    Ok(())
+    match meta.encryption.as_ref().filter(|encryption| encryption.kind == SSE_KMS) {
+        Some(encryption) => rights.check_key(view, Scope::Bucket(address), ServiceAction::Decrypt, &encryption.key),
+        None => Ok(()),
+    }
+}
+
+/// Checks that no policy refuses the SSE-KMS key with which the target of an access log encrypts it.
+fn check_log_key(view: &NamespaceView<'_>, rights: &CallerRights, job: &Job) -> Result<(), CoreError> {
+    let Rules::Logging(logging) = &job.rules else { return Ok(()) };
+    let target = convert::address(Some(om::BucketAddress { bucket: logging.bucket.clone(), ..job.address.to_wire() }))?;
+    let default = encryption::bucket_default(view, &find_bucket(view, &target)?)?;
+    // No log is written with a malformed default.
+    let default = default.and_then(|document| om::DefaultEncryption::decode(document).ok());
+    let Some(default) = default.filter(|default| default.algorithm == "aws:kms") else { return Ok(()) };
+    let key = if default.key.is_empty() { ozone_kms::DEFAULT_KEY } else { &default.key };
+    rights.check_key(view, Scope::Bucket(target), ServiceAction::GenerateDataKey, key)
 }
 
 /// Checks that the target of an access log exists and has its source's owner, as the gateways require for any author.
@@ -199,7 +217,10 @@ impl<L: Log> AccessService<L> {
             let rights = self.author_rights(&job.author).await?;
             let requests = needs::job(&job)?;
             self.shared
-                .read_blocking(move |view| requests.into_iter().try_for_each(|it| check_work(view, &rights, it)))
+                .read_blocking(move |view| {
+                    requests.into_iter().try_for_each(|it| check_work(view, &rights, it))?;
+                    check_log_key(view, &rights, &job)
+                })
                 .await
         };
         check.await.map_err(|error| error.context(failure))
@@ -286,7 +307,7 @@ impl<L: Log> AccessService<L> {
         let read = read.clone();
         let check = self.shared.read_blocking(move |view| {
             rights.check_for(view, &read)?.run(view)?;
-            if let Op::LookupKey(lookup) = &read { check_sent_tags(view, &rights, lookup) } else { Ok(()) }
+            if let Op::LookupKey(lookup) = &read { check_sent(view, &rights, lookup) } else { Ok(()) }
         });
         check.await
     }

@@ -8,6 +8,7 @@ use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_common::tag::OBJECT_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::ServiceAction;
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -25,6 +26,7 @@ use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::commit::{Description, Purpose};
 use crate::prepare::convert;
+use crate::prepare::policy::needs::Scope;
 
 /// Maximum number of parts that a lookup reads on a runtime thread. More are read on a blocking thread.
 const NONBLOCKING_PARTS_MAX: usize = 64;
@@ -80,6 +82,8 @@ impl Lookup {
 impl<L: Log> KeyService<L> {
     pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
         self.blocks.pool.record(&request.blocks);
+        let purpose = (&request.bucket, ServiceAction::GenerateDataKey);
+        self.encryption.check_for_gateway(context, purpose, request.meta.as_ref()).await?;
         self.shared.propose_change(context, Command::CommitKey(self.key_commit(context, request)?)).await
     }
 
@@ -140,23 +144,30 @@ impl<L: Log> KeyService<L> {
         let refresh = request.refresh;
         self.shared.log.read_barrier().await?;
         let is_for_s3 = context.identity.has_passed_policies();
+        let keys_in = wants_keys.then(|| Scope::Bucket(address.clone()));
+        let gateway_reads = (request.want_data && context.is_beyond_gateway()).then(|| address.to_wire());
         let found = self.read_key(context, Lookup { address, key, selector, request, is_for_s3 }).await?;
-        self.locate_key(context, found, wants_keys, refresh).await
+        if gateway_reads.is_some() {
+            let purpose = (&gateway_reads, ServiceAction::Decrypt);
+            self.encryption.check_for_gateway(context, purpose, found.info.meta.as_ref()).await?;
+        }
+        self.locate_key(context, found, keys_in, refresh).await
     }
 
-    /// Returns the response to a lookup, with the locations and read tokens of the blocks.
+    /// Returns the response to a lookup, with the locations and read tokens of the blocks. With `keys_in`, it also has
+    /// the keys that the policies of that scope allow.
     pub(super) async fn locate_key(
         &self,
         context: &Context<'_>,
         found: KeyDetails,
-        wants_keys: bool,
+        keys_in: Option<Scope>,
         refresh: bool,
     ) -> Result<Bytes, Error> {
         let KeyDetails { settings_revision: settings, info, range, blocks, inline, inline_crc32c, segments } = found;
         let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
         let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
-        if wants_keys && is_encrypted {
-            Box::pin(self.encryption.add_segment_keys(context, &mut response, range)).await;
+        if let Some(scope) = keys_in.filter(|_| is_encrypted) {
+            Box::pin(self.encryption.add_segment_keys(context, scope, &mut response, range)).await;
         }
         if let Some(bytes) = inline {
             response.inline = bytes;

@@ -17,6 +17,8 @@ impl<L: Log> KeyService<L> {
         mut request: om::InitiateUpload,
     ) -> Result<Bytes, Error> {
         context.clear_owner_override(&mut request.meta);
+        let purpose = (&request.bucket, ozone_iam::ServiceAction::GenerateDataKey);
+        self.encryption.check_for_gateway(context, purpose, request.meta.as_ref()).await?;
         let initiate = InitiateUpload {
             address: convert::address(request.bucket)?,
             key: convert::key(request.key)?,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::ServiceAction;
 use ozone_proto::om::v1::om_request;
 
 use super::{AccessService, Context};
@@ -12,6 +13,7 @@ use crate::core::permissions::{self, Extent, Permissions};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
 use crate::prepare::operations;
+use crate::prepare::policy::needs::Scope;
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 use crate::prepare::tenancy::{Tenancy, TenancyResolver};
 
@@ -63,6 +65,23 @@ impl CallerRights {
         self.check(view, operations::required_access(op)?, |subject| {
             policy::check_for(op, subject, &self.buckets, requires_allow)
         })
+    }
+
+    /// Fails if a policy denies `action` on the SSE-KMS key `key`.
+    pub fn check_key(
+        &self,
+        view: &NamespaceView<'_>,
+        scope: Scope,
+        action: ServiceAction,
+        key: &str,
+    ) -> Result<(), CoreError> {
+        let reach = match &scope {
+            Scope::Bucket(address) => vec![RequiredAccess::to_reach(address.clone())],
+            Scope::Volume(..) => Vec::new(),
+        };
+        let own = (&self.subject.principal, self.subject.is_admin);
+        let tenancy = self.tenancies.resolve(|| view, own, &reach, Duration::ZERO)?;
+        policy::check_key(view, (&Subject { tenancy, ..self.subject.clone() }, &self.buckets), scope, action, key)
     }
 
     /// Returns a check of `required` and of the policies, for whoever the caller is in the target's tenant.

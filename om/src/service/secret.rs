@@ -116,6 +116,9 @@ impl<L: Log> UserService<L> {
     /// so the response contains only the policies and the role.
     pub(super) async fn lookup_secret(&self, request: om::LookupSecret) -> Result<Bytes, Error> {
         self.shared.log.read_barrier().await?;
+        if !request.role.is_empty() {
+            return self.lookup_role(&request.role, &request.session_policy);
+        }
         let view = self.shared.log.view();
         let now_ms = self.shared.now_ms();
         let store_error = |error| crate::error::store(&error);
@@ -171,6 +174,18 @@ impl<L: Log> UserService<L> {
             secret.tenant = tenant::tenant_of(&secret.user).unwrap_or_default().to_owned();
         }
         self.reveal(Op::Secret(secret))
+    }
+
+    /// Returns the policy of a session that assumes `role`, or no policy if none has that name.
+    fn lookup_role(&self, role: &str, session_policy: &str) -> Result<Bytes, Error> {
+        let stored = tables::identity::policy(&self.shared.log.view(), role).map_err(|it| crate::error::store(&it))?;
+        let mut document = stored.map(|row| row.document).or_else(|| ozone_iam::built_in_policy(role));
+        if let Some(own) = document.as_mut().filter(|_| !session_policy.is_empty()) {
+            let layout = self.shared.log.layout()?.unwrap_or(tables::LAYOUT);
+            crate::migrate::require_finalized(layout, "a role together with a session policy")?;
+            *own = ozone_iam::intersection(own, session_policy);
+        }
+        Ok(reply(Op::Secret(om::Secret { policies: Vec::from_iter(document), ..om::Secret::default() })))
     }
 }
 

@@ -10,12 +10,13 @@ use ozone_proto::om::v1::{self as om, BlockState, FsckPhase, om_request, om_resp
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
 use super::{Context, SiteService, decode_reply};
-use crate::core::command::{RewriteKey, SiteCommand};
+use crate::core::command::{Address, RewriteKey, SiteCommand};
 use crate::core::queries::read::KeyDetails;
 use crate::core::site::{Site, repair};
 use crate::fsck::Run;
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::prepare::policy::needs::Scope;
 use crate::tables::fsck;
 
 /// The time between two requests for the SCM's report, and the timeout of one.
@@ -119,8 +120,15 @@ impl<L: Log> SiteService<L> {
         Ok(om::LostPage { is_checking: true, ..Default::default() })
     }
 
-    async fn located(&self, context: &Context<'_>, details: KeyDetails) -> Result<Box<om::KeyFound>, Error> {
-        match decode_reply(self.keys.locate_key(context, details, true, false).await?)? {
+    async fn located(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        details: KeyDetails,
+    ) -> Result<Box<om::KeyFound>, Error> {
+        // As for its reads, a bucket policy for clients does not restrict the other site.
+        let scope = Scope::Volume(address.volume.to_string(), address.bucket.to_string());
+        match decode_reply(self.keys.locate_key(context, details, Some(scope), false).await?)? {
             Op::KeyFound(found) => Ok(Box::new(found)),
             _ => Err(Error::internal("a lookup has returned no key")),
         }
@@ -140,7 +148,9 @@ impl<L: Log> SiteService<L> {
                 om::LookupKey { bucket: bucket.clone(), key, version: lost.version.clone(), ..Default::default() };
             self.access.check_replicated_read(&bucket, &om_request::Op::LookupKey(lookup)).await?;
         }
-        self.located(context, self.shared.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?).await
+        let address = site.address.clone();
+        let details = self.shared.read_blocking(move |view| repair::find_copy(view, &site, &lost)).await?;
+        self.located(context, &address, details).await
     }
 
     /// Gives a lost object the blocks of `restored`. Without those, describes the object if it is still lost.
@@ -165,7 +175,7 @@ impl<L: Log> SiteService<L> {
             return Err(Error::new(ErrorCode::KeyChanged, "it has changed since it was listed"));
         }
         let Some(restored) = restored else {
-            return self.located(context, KeyDetails { blocks: Vec::new(), ..details }).await.map(Some);
+            return self.located(context, &address, KeyDetails { blocks: Vec::new(), ..details }).await.map(Some);
         };
         self.blocks.pool.record(&restored.blocks);
         let rewrite = RewriteKey {

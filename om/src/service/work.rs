@@ -358,7 +358,7 @@ impl<L: Log> WorkService<L> {
             Ok(details)
         });
         let details = read.await?;
-        self.keys.locate_key(context, details, false, false).await
+        self.keys.locate_key(context, details, None, false).await
     }
 
     pub(super) async fn report_work(&self, context: &Context<'_>, request: om::ReportWork) -> Result<Bytes, Error> {

@@ -7,7 +7,7 @@ mod request_context;
 mod upload;
 
 use ozone_client::proto::om::v1::{self as om, SettingKind};
-use ozone_iam::{Acl, Ownership, PublicAccessBlock};
+use ozone_iam::{Acl, Ownership, Policy, PublicAccessBlock};
 pub(crate) use ozone_iam::{BucketAccess, acl_from_om};
 use prost::Message;
 
@@ -15,6 +15,20 @@ pub(crate) use self::acl::{RequestedAcl, acl_from_document, acl_from_headers, ac
 pub(crate) use self::action::{action, is_authorized_after_body, reads_object};
 pub(crate) use self::request_context::{Extras, NewBucket, S3RequestContext};
 pub(crate) use self::upload::initial_headers;
+use crate::error::S3Result;
+use crate::response::Response;
+
+/// The response header that describes the parts of a submitted policy that have no effect.
+const POLICY_WARNING: http::HeaderName = http::HeaderName::from_static("x-ozone-policy-warning");
+/// LIMIT: bytes in that header. A proxy may have only 4 KiB for all headers.
+const WARNING_MAX: usize = 2048;
+
+/// Adds the warnings about a submitted policy to the response.
+pub(crate) fn add_warnings(response: Response, policy: &Policy) -> S3Result<Response> {
+    let printable = |letter: char| if letter.is_ascii_graphic() || letter == ' ' { letter } else { '?' };
+    let text: String = policy.warnings().join(" | ").chars().map(printable).take(WARNING_MAX).collect();
+    if text.is_empty() { Ok(response) } else { response.text(POLICY_WARNING, text.trim_end()) }
+}
 
 /// Encodes a public access block as an OM bucket setting. `None` records that the block was deleted.
 pub(crate) fn public_access_block_setting(block: Option<PublicAccessBlock>) -> om::Setting {
@@ -53,7 +67,7 @@ fn encode_setting(kind: SettingKind, document: &impl Message) -> om::Setting {
 
 #[cfg(test)]
 mod tests {
-    use ozone_iam::{CannedAcl, Policy};
+    use ozone_iam::CannedAcl;
 
     use super::*;
     use crate::op::Settings;

@@ -304,6 +304,23 @@ impl Authenticator {
         self.secrets.exists(user).await
     }
 
+    /// Returns the policy that limits a session to both `role` and `session_policy`, which may be empty. Returns `None`
+    /// if no policy has the role's name.
+    ///
+    /// # Errors
+    /// 503 if the OM is unavailable.
+    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<Option<String>> {
+        self.secrets.role_policy(role, session_policy).await
+    }
+
+    /// Returns the account of a user who has logged in with a token or a password.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the user is suspended. 503 if the OM is unavailable.
+    pub async fn federated_account(&self, user: &str, groups: &[String]) -> S3Result<Arc<Account>> {
+        Ok(self.secrets.get_federated(user, groups).await?.account.clone())
+    }
+
     /// Finds the owner of an access key: in the OM, or in the security token for temporary credentials.
     ///
     /// # Errors

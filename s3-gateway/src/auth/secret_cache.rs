@@ -142,6 +142,16 @@ impl SecretCache {
         }
     }
 
+    /// See [`super::Authenticator::role_policy`].
+    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<Option<String>> {
+        let (role, session_policy) = (role.to_owned(), session_policy.to_owned());
+        match (self.lookup)(LookupSecret { role, session_policy, ..LookupSecret::default() }).await {
+            Ok(mut found) => Ok(found.policies.pop()),
+            Err(error) if error.code == ErrorCode::SecretNotFound => Ok(None),
+            Err(error) => Err(error.context("failed to look up the role").into()),
+        }
+    }
+
     async fn get_or_fetch(&self, name: &str, make_request: impl FnOnce() -> LookupSecret) -> S3Result<Arc<CacheEntry>> {
         let cached = self.entries.lock().get(name).cloned();
         if let Some(entry) = &cached {

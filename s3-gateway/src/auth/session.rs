@@ -9,8 +9,8 @@ use std::sync::Arc;
 use ozone_common::env::Rng;
 use ozone_common::keyring::KeyRing;
 use ozone_iam::Policy;
-use ozone_iam::session::SessionKey;
 pub(crate) use ozone_iam::session::{Credentials, SessionClaims};
+use ozone_iam::session::{SessionKey, TOKEN_MAX};
 use parking_lot::Mutex;
 
 use super::secret_cache::Secret;
@@ -62,11 +62,17 @@ impl Sessions {
     /// Issues credentials for a new session, which ends if the secret `parent` is replaced.
     ///
     /// # Errors
-    /// Fails if the gateway has no session key.
+    /// Fails if the gateway has no session key, or if the claims do not fit in a token.
     pub fn issue(&self, claims: &SessionClaims, parent: Option<&Secret>, rng: &dyn Rng) -> S3Result<Credentials> {
         let key = SessionKey::current(&self.keys)?;
         let secret_mac = parent.map(|secret| key.secret_mac(secret.bytes())).unwrap_or_default();
-        Ok(key.issue(&SessionClaims { secret_mac, ..claims.clone() }, rng))
+        let credentials = key.issue(&SessionClaims { secret_mac, ..claims.clone() }, rng);
+        if credentials.token.len() > TOKEN_MAX {
+            let text =
+                format!("the session's policies and groups exceed a token's {TOKEN_MAX} bytes; shorten a policy");
+            return Err(S3Error::new(S3Code::ValidationError, text));
+        }
+        Ok(credentials)
     }
 
     /// Decodes a token. The caller must check whether the session has expired.
@@ -81,7 +87,7 @@ impl Sessions {
         let policy = match &*claims.policy {
             "" => None,
             // Parsing can fail if a newer gateway issued the token with a policy feature that this version lacks.
-            text => Some(Policy::parse_identity_policy(text).map_err(|_| invalid_token())?),
+            text => Some(Policy::parse_session_policy(text).map_err(|_| invalid_token())?),
         };
         let (access_key, secret_key) = key.derive_credentials(token);
         let session = Arc::new(Session { claims, access_key, policy, secret: Arc::new(Secret::new(secret_key)), key });
@@ -106,7 +112,6 @@ pub(crate) fn test_keys(seed: u8) -> KeyRing {
 mod tests {
     use ozone_common::env::SeededRng;
     use ozone_common::keyring::{Key, Purpose};
-    use ozone_iam::session::TOKEN_MAX;
 
     use super::*;
 
@@ -183,5 +188,8 @@ mod tests {
         let sessions = Sessions::new(test_keys(1));
         let token = sessions.issue(&claims, None, &SeededRng::new(1)).unwrap().token;
         assert_eq!(sessions.decode(token.as_bytes()).unwrap().claims, claims);
+        let with_role = SessionClaims { policy: claims.policy.repeat(3), ..claims };
+        let refusal = sessions.issue(&with_role, None, &SeededRng::new(1)).err().map(|error| error.code);
+        assert_eq!(refusal, Some(S3Code::ValidationError));
     }
 }

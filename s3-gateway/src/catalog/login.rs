@@ -53,7 +53,7 @@ pub(super) async fn by_token<B>(sts: &StsService<B>, head: RequestHead<'_>, peer
     let now_ms = sts.shared.env.clock.now_ms();
     let credentials = match parse_bearer_token(token) {
         Some(own) => own,
-        None => federate(sts, token, claims(now_ms, 2 * lifetime_ms(sts))).await?.credentials,
+        None => federate(sts, token, claims(now_ms, 2 * lifetime_ms(sts)), None).await?.credentials,
     };
     sts.access.authenticator.authenticate_secret(credentials, head.client, now_ms + lifetime_ms(sts)).await.map(Some)
 }

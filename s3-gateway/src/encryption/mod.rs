@@ -11,8 +11,9 @@ mod kms_test;
 mod stream;
 
 pub(crate) use headers::{
-    EncryptionMode, customer_key_for_part, customer_key_for_read, customer_key_for_source, has_customer_key,
-    put_encryption_headers, put_new_encryption_headers, request_default, requested_bucket_key, requested_encryption,
+    CustomerKey, EncryptionMode, customer_key_for_part, customer_key_for_read, customer_key_for_source,
+    has_customer_key, put_encryption_headers, put_new_encryption_headers, request_default, requested_bucket_key,
+    requested_encryption,
 };
 pub(crate) use keys::{EncryptionKey, Keyring};
 pub(crate) use ozone_encryption::stored_length;

@@ -19,7 +19,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::site::PAIR_USER;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, Verdict};
+use ozone_iam::{Action, Caller, Evaluator, Policy, Query, Scope, ServiceAction, Verdict};
 use ozone_s3::upload::UploadSettings;
 
 use super::backend::Backend;
@@ -123,6 +123,12 @@ fn depends_on_object(request: &Request, bucket: &Bucket, action: Action) -> bool
     evaluator(request, Some(bucket), action).depends_on_object(action)
 }
 
+/// Returns whether a paired cluster sends the request to its replica. It defines the replica's users and policies, and
+/// has already applied them to the original.
+fn is_copied(request: &Request, bucket: Option<&Bucket>) -> bool {
+    bucket.and_then(|bucket| bucket.site).is_some_and(|role| role.is_replica) && &**request.identity.user() == PAIR_USER
+}
+
 fn is_missing(error: &Error) -> bool {
     matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::VersionNotFound)
 }
@@ -148,9 +154,7 @@ impl<B: Backend> AccessService<B> {
         let region = &*self.shared.config.region;
         let context = S3RequestContext { request, now_ms, region, existing_tags, version };
         let mut evaluator = evaluator(request, bucket, action);
-        // A paired cluster defines the users and policies of its replica, and has already applied them to the original.
-        let is_replica = bucket.and_then(|bucket| bucket.site).is_some_and(|role| role.is_replica);
-        let is_copied = is_replica && &**request.identity.user() == PAIR_USER;
+        let is_copied = is_copied(request, bucket);
         let is_writers = request.extras.is_site_writer && (is_copied || super::replica::is_writers(request, action));
         // A policy for the clients of both sites must not stop replication, unless it denies replication itself.
         let is_for_clients = |bucket: &Bucket| {
@@ -165,6 +169,41 @@ impl<B: Backend> AccessService<B> {
             Verdict::Undecided | Verdict::Unmatched if is_writers => Verdict::Allowed,
             verdict => verdict,
         }
+    }
+
+    /// Authorizes `action` on the SSE-KMS key `key`. Without `bucket`, only the user's own policies apply.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the request is anonymous, or a policy denies it.
+    pub(super) fn authorize_kms_key(
+        &self,
+        request: &Request,
+        bucket: Option<&Bucket>,
+        action: ServiceAction,
+        key: &str,
+    ) -> S3Result<()> {
+        if request.extras.is_site_worker || request.extras.is_survey {
+            return Ok(());
+        }
+        let skips_policy = |bucket: &Bucket| {
+            request.extras.is_site_writer
+                && (is_copied(request, Some(bucket))
+                    || super::replica::may_skip_policy(request, bucket, Action::PutObject))
+        };
+        let now_ms = self.shared.env.clock.now_ms();
+        let region = &*self.shared.config.region;
+        let context = S3RequestContext { request, now_ms, region, existing_tags: None, version: None };
+        let mut evaluator = evaluator(request, bucket, Action::GetObject);
+        evaluator.scope.bucket.take_if(|_| bucket.is_some_and(skips_policy));
+        let Some(reason) = evaluator.service_refusal(action, key, &context) else { return Ok(()) };
+        let text = format!("Access Denied: {action} with the SSE-KMS key `{key}` is refused, because {reason}");
+        Err(Error::new(ErrorCode::PermissionDenied, text).into())
+    }
+
+    /// Returns whether the user may make no replica writes in `bucket`, although no policy denies them.
+    pub(super) fn lacks_replica_grant(&self, request: &Request, bucket: &Bucket) -> bool {
+        let verdict = self.evaluate(request, Some(bucket), Action::ReplicateObject, Subject::key(b"*"));
+        matches!(verdict, Verdict::Undecided | Verdict::Unmatched) && !request.identity.user().is_empty()
     }
 
     /// Returns the admission of a step that another site sends to `address`. The S3 rules allow it to a user who may

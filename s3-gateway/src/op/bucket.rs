@@ -209,7 +209,8 @@ impl<B: Backend> BucketService<B> {
         let bucket = self.shared.client.info_bucket(&self.shared.ctx(&request), info).await?;
         let peer =
             om::SitePeer { bucket_id: bucket.id, created_ms: bucket.created_ms, role: bucket.site, knows_pairs: true };
-        super::replica::announce(Response::ok(), true)
+        let response = self.access.add_missing_grant(&request, Response::ok()).await?;
+        super::replica::announce(response, true)
             .text(HeaderName::from_static(replica::PEER), &replica::describe_peer(peer))?
             .number(OBJECT_COUNT.clone(), bucket.key_count)
             .number(BYTES_USED.clone(), bucket.used_bytes)

@@ -158,14 +158,9 @@ impl<B: Backend> ObjectService<B> {
         };
         match conditions.evaluate(&ETag::from_key(&info), info.modified_ms) {
             ConditionResult::Satisfied => {
-                let lock = self
-                    .keyring
-                    .unwrap_key(
-                        request.identity.user(),
-                        encryption_of(&info),
-                        customer_key_for_source(headers)?.as_ref(),
-                    )
-                    .await?;
+                let customer = customer_key_for_source(headers)?;
+                let purpose = (&object, ozone_iam::ServiceAction::Decrypt);
+                let lock = self.existing_key(request, purpose, encryption_of(&info), customer.as_ref()).await?;
                 Ok(ResolvedSource { source, object, found, info, lock })
             }
             ConditionResult::NotModified if conditions.if_none_match.is_some() => failed("If-None-Match"),
@@ -272,7 +267,7 @@ impl<B: Backend> ObjectService<B> {
         }
         meta.tags = tags;
         self.permissions.apply_ownership(&request, &bucket, &destination.key, &mut meta).await?;
-        let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
+        let lock = self.new_object_key(&request, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?.into_owned();
         let length = resolved.info.length;
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };

@@ -321,3 +321,34 @@ async fn every_operation_names_its_caller_to_the_kms() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_deny_of_the_key_refuses_every_operation_that_uses_it() {
+    let (fixture, _keys) = fixture().await;
+    let encrypted = |method: &str, uri: &str| with_encryption("SSE-KMS", call(method, uri));
+    fixture.send(encrypted("PUT", "/bucket/k").body("secret")).await.ok();
+    fixture.put("plain", "open").await;
+    let initiated = fixture.send(encrypted("POST", "/bucket/big?uploads")).await.ok();
+    let part =
+        format!("/bucket/big?partNumber=1&uploadId={}", initiated.text("InitiateMultipartUploadResult", "UploadId"));
+    for denied in ["Decrypt", "GenerateDataKey"] {
+        let statements = format!(
+            r#"{{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}},
+               {{"Effect": "Deny", "Action": "kms:{denied}", "Resource": "arn:aws:kms:::key/payroll"}}"#
+        );
+        for (request, needed) in [
+            (encrypted("PUT", "/bucket/new").body("x"), "GenerateDataKey"),
+            (encrypted("PUT", "/bucket/new").header("x-amz-copy-source", "/bucket/plain"), "GenerateDataKey"),
+            (encrypted("POST", "/bucket/new?uploads"), "GenerateDataKey"),
+            (call("PUT", &part).body("x"), "GenerateDataKey"),
+            (call("PUT", &part).header("x-amz-copy-source", "/bucket/plain"), "GenerateDataKey"),
+            (call("PUT", &part).header("x-amz-copy-source", "/bucket/k"), denied),
+            (call("GET", "/bucket/k"), "Decrypt"),
+            (call("PUT", "/bucket/new").header("x-amz-copy-source", "/bucket/k"), "Decrypt"),
+            (call("HEAD", "/bucket/k"), ""),
+        ] {
+            let (status, code) = if needed == denied { (403, "AccessDenied") } else { (200, "") };
+            fixture.send(request.with_policy(&statements)).await.assert_status(status, code);
+        }
+    }
+}

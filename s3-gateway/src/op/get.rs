@@ -274,10 +274,9 @@ impl<B: Backend> ObjectService<B> {
     ) -> S3Result<Result<Response, Error>> {
         let found = self.lookup_for_read(request, object, selection, true).await?;
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
-        let lock = self
-            .keyring
-            .unwrap_key(request.identity.user(), encryption_of(info), customer_key_for_read(&request.headers)?.as_ref())
-            .await?;
+        let customer = customer_key_for_read(&request.headers)?;
+        let purpose = (&*object, ozone_iam::ServiceAction::Decrypt);
+        let lock = self.existing_key(request, purpose, encryption_of(info), customer.as_ref()).await?;
         let PreparedResponse { mut response, length, range } = match prepare_response(request, selection, info)? {
             Ok(prepared) => prepared,
             Err(response) => return Ok(Ok(response)),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
-use http::HeaderMap;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_client::upload::Sink;
@@ -239,7 +238,7 @@ impl<B: Backend> LogService<B> {
         };
         let length = text.len() as u64;
         let _reservation = self.shared.reserve_write(length).await?;
-        let lock = self.objects.new_object_key(user, &HeaderMap::new(), &bucket).await?;
+        let lock = self.objects.default_key(user, &bucket).await?;
         let (mut writer, salt) = self.objects.open_writer(&object.ctx, &bucket, Some(length), lock.as_ref())?;
         writer.write(text).await?;
         let written = writer.finish(&object.ctx).await?;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream};
-use http::HeaderMap;
 use ozone_client::proto::om::v1::{self as om, apply_mirror::Step};
 use ozone_client::upload::Sink;
 use ozone_client::{CallContext, Hold, Written};
@@ -151,6 +150,15 @@ impl<B: Backend> SiteService<B> {
             }
             Some(_) => {}
         }
+        let encryption = apply.data.as_ref().and_then(|data| data.meta.as_ref()?.encryption.as_ref());
+        if let Some(encryption) = encryption.filter(|encryption| encryption.kind == SSE_KMS) {
+            self.access.authorize_kms_key(
+                &request,
+                None,
+                ozone_iam::ServiceAction::GenerateDataKey,
+                &encryption.key,
+            )?;
+        }
         Ok(respond(self.shared.client.apply_mirror(&ctx.renewed(self.shared.timeout()), apply).await?))
     }
 
@@ -172,12 +180,7 @@ impl<B: Backend> SiteService<B> {
     ) -> S3Result<Option<EncryptionKey>> {
         let user = ctx.user.as_deref().unwrap_or_default();
         let mode = match file.meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
-            None => {
-                return self
-                    .objects
-                    .new_object_key(user, &HeaderMap::new(), &*self.bucket_at(ctx, address).await?)
-                    .await;
-            }
+            None => return self.objects.default_key(user, &*self.bucket_at(ctx, address).await?).await,
             Some(om::Encryption { kind: SSE_S3, .. }) => EncryptionMode::Cluster,
             Some(om::Encryption { kind: SSE_KMS, key, .. }) => {
                 EncryptionMode::from_algorithm("aws:kms", Some(key), None)?

@@ -169,8 +169,7 @@ impl<B: Backend> ObjectService<B> {
         meta.checksum = Some(requested.unwrap_or(ChecksumKind::DEFAULT).to_om());
         let bucket = self.shared.bucket(&request, &object.bucket).await?;
         self.permissions.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
-        meta.encryption =
-            self.new_object_key(request.identity.user(), &request.headers, &bucket).await?.map(|lock| lock.encryption);
+        meta.encryption = self.new_object_key(&request, &bucket).await?.map(|lock| lock.encryption);
         let encryption = meta.encryption.clone();
         self.apply_storage_class(&bucket, &mut meta)?;
         let initiate = om::InitiateUpload { bucket: Some(object.address()), key: object.key.clone(), meta: Some(meta) };
@@ -226,7 +225,8 @@ impl<B: Backend> ObjectService<B> {
         let kind = settings.kind;
         let encryption = settings.encryption.as_ref();
         let customer_key = customer_key_for_part(&request.headers, encryption)?;
-        let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
+        let purpose = (&object, ozone_iam::ServiceAction::GenerateDataKey);
+        let lock = self.existing_key(&request, purpose, encryption, customer_key.as_ref()).await?;
         let announced = request.body.declared_checksum();
         if let Some(announced) = announced
             && announced != kind.algorithm
@@ -269,7 +269,8 @@ impl<B: Backend> ObjectService<B> {
         let kind = settings.kind;
         let encryption = settings.encryption.as_ref();
         let customer_key = customer_key_for_part(&request.headers, encryption)?;
-        let lock = self.keyring.unwrap_key(request.identity.user(), encryption, customer_key.as_ref()).await?;
+        let purpose = (&object, ozone_iam::ServiceAction::GenerateDataKey);
+        let lock = self.existing_key(&request, purpose, encryption, customer_key.as_ref()).await?;
         let source = self.find_source(&request, range.as_ref()).await?;
         let length = source.info.length;
         let range = match range {

@@ -49,7 +49,7 @@ impl<B: Backend> PermissionService<B> {
             ));
         }
         self.shared.change_setting(&request, SettingKind::Policy, Some(text.into())).await?;
-        Ok(Response::no_content())
+        crate::access::add_warnings(Response::no_content(), &policy)
     }
 
     /// Returns a bucket's policy as it was submitted, without a byte-order mark.

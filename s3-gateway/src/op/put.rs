@@ -9,6 +9,8 @@ use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::upload::{Sink, Source, Upload};
 use ozone_common::limits::PUT_LENGTH_MAX;
+use ozone_encryption::SSE_KMS;
+use ozone_iam::ServiceAction;
 use ozone_s3::upload::DataDigests;
 
 use super::backend::Backend;
@@ -20,7 +22,8 @@ use super::version::put_new_version;
 use super::{ObjectRef, Request, append};
 use crate::body::{Algorithm, Body, Checksum};
 use crate::encryption::{
-    EncryptingWriter, EncryptionKey, EncryptionMode, put_new_encryption_headers, requested_bucket_key, stored_length,
+    CustomerKey, EncryptingWriter, EncryptionKey, EncryptionMode, put_new_encryption_headers, requested_bucket_key,
+    stored_length,
 };
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::ObjectService;
@@ -86,23 +89,57 @@ impl Source for Body {
 }
 
 impl<B: Backend> ObjectService<B> {
-    /// Returns the key with which `user` encrypts a new object, or `None` if the object is not to be encrypted.
+    /// Returns the key with which a request encrypts its new object, or `None` if the object is not to be encrypted.
     ///
     /// # Errors
-    /// The errors of [`effective_encryption`] and of the KMS.
-    pub(super) async fn new_object_key(
+    /// `AccessDenied` if the user may not use the SSE-KMS key, and the errors of [`effective_encryption`] and the KMS.
+    pub(super) async fn new_object_key(&self, request: &Request, bucket: &Bucket) -> S3Result<Option<EncryptionKey>> {
+        let Some(protection) = effective_encryption(&request.headers, bucket)? else { return Ok(None) };
+        if let EncryptionMode::Kms { key, .. } = &protection {
+            self.access.authorize_kms_key(request, Some(bucket), ServiceAction::GenerateDataKey, key)?;
+        }
+        self.generate_key(request.identity.user(), protection, &request.headers, bucket).await.map(Some)
+    }
+
+    /// Like [`Self::new_object_key`], for an object that the gateway itself writes for `user`. The caller must
+    /// authorize the use of an SSE-KMS key.
+    pub(super) async fn default_key(&self, user: &str, bucket: &Bucket) -> S3Result<Option<EncryptionKey>> {
+        let headers = HeaderMap::new();
+        let Some(protection) = effective_encryption(&headers, bucket)? else { return Ok(None) };
+        self.generate_key(user, protection, &headers, bucket).await.map(Some)
+    }
+
+    /// Unwraps the data key of an object or upload, if it is encrypted, for a request that reads or writes its data.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the user may not use the SSE-KMS key, and the errors of the keyring.
+    pub(super) async fn existing_key(
+        &self,
+        request: &Request,
+        (object, action): (&ObjectRef, ServiceAction),
+        encryption: Option<&om::Encryption>,
+        customer: Option<&CustomerKey>,
+    ) -> S3Result<Option<EncryptionKey>> {
+        if let Some(encryption) = encryption.filter(|encryption| encryption.kind == SSE_KMS) {
+            let bucket = Box::pin(self.shared.bucket(request, &object.bucket)).await?;
+            self.access.authorize_kms_key(request, Some(&bucket), action, &encryption.key)?;
+        }
+        self.keyring.unwrap_key(request.identity.user(), encryption, customer).await
+    }
+
+    async fn generate_key(
         &self,
         user: &str,
+        protection: EncryptionMode,
         headers: &HeaderMap,
         bucket: &Bucket,
-    ) -> S3Result<Option<EncryptionKey>> {
-        let Some(protection) = effective_encryption(headers, bucket)? else { return Ok(None) };
+    ) -> S3Result<EncryptionKey> {
         let bucket_default = bucket.settings.encryption.as_ref().and_then(|default| default.bucket_key);
         let bucket_key = matches!(protection, EncryptionMode::Kms { .. })
             && requested_bucket_key(headers)?.or(bucket_default) == Some(true);
         let mut key = self.keyring.generate_key(user, protection).await?;
         key.encryption.bucket_key = bucket_key;
-        Ok(Some(key))
+        Ok(key)
     }
 
     /// Returns a writer for `length` bytes in a bucket, and the salt with which it encrypts them.
@@ -183,7 +220,7 @@ impl<B: Backend> ObjectService<B> {
         meta.lock.take_if(|_| request.extras.replica.is_some());
         let algorithm = request.body.declared_checksum().unwrap_or(Algorithm::DEFAULT);
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
-        let lock = self.new_object_key(request.identity.user(), &request.headers, &bucket).await?;
+        let lock = self.new_object_key(&request, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
         let commit = object.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
         let body = &mut request.body;

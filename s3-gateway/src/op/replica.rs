@@ -1,11 +1,14 @@
 //! Replica writes: PutObject, CompleteMultipartUpload and DeleteObject with the headers of [`ozone_s3::replica`].
 
-use http::{HeaderMap, HeaderValue, header};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::name::VolumeName;
 use ozone_iam::Action;
 use ozone_s3::etag::ETag;
-use ozone_s3::replica::{AFTER, ERASED, ETAG, IMPORTED, MODIFIED, OTHER_SITE, SUPPORTED, VERSION_ID, VOLUME};
+use ozone_s3::replica::{
+    AFTER, ERASED, ETAG, GRANT_SID, IMPORTED, MISSING_GRANT, MODIFIED, OTHER_SITE, SUPPORTED, VERSION_ID, VOLUME,
+};
 
 use super::authorize::{Admission, access_denied};
 use super::object::strict_text;
@@ -31,6 +34,18 @@ pub(super) fn announce(mut response: Response, is_supported: bool) -> Response {
     response
 }
 
+/// Returns the statement of a bucket policy that allows the request's user to make replica writes.
+fn grant(request: &Request, bucket: &Bucket) -> String {
+    let statement = serde_json::json!({
+        "Sid": GRANT_SID,
+        "Effect": "Allow",
+        "Principal": { "AWS": &**request.identity.user() },
+        "Action": [Action::ReplicateObject.to_string(), Action::ReplicateDelete.to_string()],
+        "Resource": format!("arn:aws:s3:::{}/*", bucket.name),
+    });
+    statement.to_string()
+}
+
 /// Returns whether a replica's writer may take `action` without a rule that allows it. It can destroy no data.
 pub(super) fn is_writers(request: &Request, action: Action) -> bool {
     match action {
@@ -53,6 +68,15 @@ pub(super) fn may_skip_policy(request: &Request, bucket: &Bucket, action: Action
 }
 
 impl<B: Backend> AccessService<B> {
+    /// Adds [`MISSING_GRANT`] to the response of HeadBucket, if the user lacks that grant.
+    pub(super) async fn add_missing_grant(&self, request: &Request, response: Response) -> S3Result<Response> {
+        let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
+        if !self.lacks_replica_grant(request, &bucket) {
+            return Ok(response);
+        }
+        response.text(HeaderName::from_static(MISSING_GRANT), &BASE64_STANDARD.encode(grant(request, &bucket)))
+    }
+
     /// Moves a request of another site to the volume that it names, which only admins and the bucket's writer may do.
     pub(super) async fn admit_source(&self, request: &mut Request) -> S3Result<()> {
         let is_read = matches!(
@@ -118,10 +142,16 @@ impl<B: Backend> AccessService<B> {
             lock.held.map(|_| Action::PutObjectLegalHold),
         ];
         for action in [action].into_iter().chain(further.into_iter().flatten()) {
-            self.authorize_also(request, &bucket, action, key.as_bytes())?;
-            if request.admission != Admission::ByS3Rules {
-                return Err(access_denied(request, action));
+            let is_allowed = self.authorize_also(request, &bucket, action, key.as_bytes()).is_ok();
+            if is_allowed && request.admission == Admission::ByS3Rules {
+                continue;
             }
+            let mut error = access_denied(request, action);
+            if action.is_replica_write() && self.lacks_replica_grant(request, &bucket) {
+                let cure = "Ownership and wildcards do not allow it; add this statement to the bucket policy";
+                error.message = format!("{}. {cure}: {}", error.message, grant(request, &bucket)).into();
+            }
+            return Err(error);
         }
         if write.is_erased && action == Action::ReplicateDelete && request.headers.contains_key(OTHER_SITE) {
             self.authorize_hiding(request, &bucket, key.as_bytes(), &write.version)?;

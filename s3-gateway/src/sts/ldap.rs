@@ -4,8 +4,9 @@ use ozone_client::CallContext;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::ErrorCode;
 use ozone_common::telemetry::Protocol;
+use ozone_iam::ServiceAction;
 
-use super::{Form, SessionRequest, audit_session, require_tls, success_response, write_credentials, write_role};
+use super::{Form, Role, SessionRequest, audit_session, require_tls, success_response, write_credentials, write_role};
 use crate::auth::{Credentials, RequestHead};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -53,6 +54,8 @@ pub(super) async fn assume_role<B: Backend>(
     };
     let om::LoginSession { user, access_key, secret_key, session_token: token, expires_ms } =
         sts.access.authenticator.throttle_login(head.client, user, login).await?;
+    let role = Role { action: ServiceAction::AssumeRoleWithLdapIdentity, path: NAME, peer };
+    role.authorize(sts, &*sts.access.authenticator.federated_account(&user, &[]).await?)?;
     let credentials = Credentials { access_key, secret_key, token };
     audit_session(&user, ACTION, &credentials, id, peer.client);
     Ok(success_response("AssumeRoleWithLDAPIdentityResponse", "AssumeRoleWithLDAPIdentityResult", id, |out| {

@@ -1,8 +1,8 @@
 //! The Security Token Service (STS), which issues temporary credentials on the S3 port (STS API Reference,
 //! "AssumeRole", "AssumeRoleWithWebIdentity", "GetCallerIdentity"; MinIO's "AssumeRoleWithLDAPIdentity").
 //!
-//! O3 has no IAM roles. A caller that assumes a role keeps its own identity for a limited time, and an optional session
-//! policy restricts its permissions.
+//! A caller that assumes a role keeps its own identity for a limited time. The role and an optional session policy
+//! restrict its permissions.
 
 mod claims;
 mod config;
@@ -13,17 +13,20 @@ mod ldap;
 mod oidc;
 #[cfg(test)]
 mod oidc_test;
+mod role;
 
 use std::net::IpAddr;
 
 use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
-use ozone_iam::Policy;
+use ozone_iam::{Policy, ServiceAction};
 
 #[cfg(test)]
 pub(crate) use self::claims::GROUPS_MAX;
 pub use self::config::Oidc;
 pub(crate) use self::oidc::OidcProviders;
+use self::role::Role;
+use crate::access::add_warnings;
 use crate::auth::{Credentials, RequestHead, Session, SessionClaims, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, NetworkBody};
 use crate::connection::Peer;
@@ -102,6 +105,11 @@ impl Form {
     }
 }
 
+/// Returns whether `path` ends with a name, and has at most IAM's 512 bytes for a path and 64 for a name.
+fn is_role_path(path: &str) -> bool {
+    (1..=576).contains(&path.len()) && !path.ends_with('/')
+}
+
 /// The validated parameters of a request for a session.
 struct SessionRequest {
     role: String,
@@ -112,7 +120,7 @@ impl SessionRequest {
     fn from_form(form: &Form, now_ms: u64) -> S3Result<Self> {
         let arn = form.require("RoleArn")?;
         let role = match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
-            ["arn", _, "iam", _, _, role] => role.strip_prefix("role/").filter(|role| !role.is_empty()),
+            ["arn", _, "iam", _, _, role] => role.strip_prefix("role/").filter(|role| is_role_path(role)),
             _ => None,
         };
         let role = role.ok_or_else(|| invalid(format!("{arn} is not a role ARN such as arn:aws:iam:::role/any")))?;
@@ -233,7 +241,6 @@ pub(crate) async fn serve<B: Backend>(
     peer: Peer,
     identity: &mut Option<VerifiedIdentity>,
 ) -> S3Result<Response> {
-    let client = peer.client;
     let claims = BodyClaims::unsigned(head.headers, false)?;
     let _reservation = sts.shared.memory.reserve(REQUEST_MAX as u64).await?;
     let body_timeout = sts.shared.config.body_timeout.duration();
@@ -243,19 +250,34 @@ pub(crate) async fn serve<B: Backend>(
     if form.require("Version")? != VERSION {
         return Err(invalid(format!("Version must be {VERSION}")));
     }
+    let response = serve_action(sts, (head, peer), (&form, &body), id, identity).await?;
+    // The action has refused an invalid policy.
+    match form.get("Policy")?.map(Policy::parse_identity_policy) {
+        Some(Ok(policy)) => add_warnings(response, &policy),
+        _ => Ok(response),
+    }
+}
+
+async fn serve_action<B: Backend>(
+    sts: &StsService<B>,
+    (head, peer): (RequestHead<'_>, Peer),
+    (form, body): (&Form, &[u8]),
+    id: &str,
+    identity: &mut Option<VerifiedIdentity>,
+) -> S3Result<Response> {
     let now_ms = sts.shared.env.clock.now_ms();
     let action = form.require("Action")?;
     if action == "AssumeRoleWithWebIdentity" {
-        return assume_role_with_web_identity(sts, &form, id, client, now_ms).await;
+        return assume_role_with_web_identity(sts, form, id, peer, now_ms).await;
     }
     if action == ldap::ACTION {
-        return ldap::assume_role(sts, &form, (head, peer), id).await;
+        return ldap::assume_role(sts, form, (head, peer), id).await;
     }
     if !matches!(action, "AssumeRole" | "GetCallerIdentity") {
         let message = format!("the action {action} is not implemented by this server");
         return Err(S3Error::new(S3Code::InvalidAction, message));
     }
-    let caller = sts.access.authenticator.authenticate_service("sts", head, &body, now_ms).await?;
+    let caller = sts.access.authenticator.authenticate_service("sts", head, body, now_ms).await?;
     *identity = Some(caller.identity.clone());
     let account = caller.identity.account().id();
     if action == "GetCallerIdentity" {
@@ -269,10 +291,11 @@ pub(crate) async fn serve<B: Backend>(
     // Only a role's trust policy could check these claims of the caller, so they must not affect its permissions.
     let ignored = ["ExternalId", "SourceIdentity", "Tags", "TransitiveTagKeys"];
     form.allow_only(&[["RoleArn", "RoleSessionName", "DurationSeconds", "Policy"], ignored].concat())?;
-    let request = SessionRequest::from_form(&form, now_ms)?;
-    let credentials =
-        sts.access.authenticator.create_session(&caller, request.claims.clone(), &*sts.shared.env.rng).await?;
-    audit_session(caller.identity.user(), "AssumeRole", &credentials, id, client);
+    let request = SessionRequest::from_form(form, now_ms)?;
+    let role = Role { action: ServiceAction::AssumeRole, path: &request.role, peer };
+    let claims = role.assume(sts, caller.identity.account(), request.claims.clone()).await?;
+    let credentials = sts.access.authenticator.create_session(&caller, claims, &*sts.shared.env.rng).await?;
+    audit_session(caller.identity.user(), "AssumeRole", &credentials, id, peer.client);
     Ok(success_response("AssumeRoleResponse", "AssumeRoleResult", id, |out| {
         write_credentials(out, &credentials, request.claims.expires_ms);
         write_role(out, account, &request);
@@ -299,10 +322,15 @@ pub(crate) async fn federate<'a, B>(
     sts: &'a StsService<B>,
     token: &str,
     terms: SessionClaims,
+    role: Option<Role<'_>>,
 ) -> S3Result<Federated<'a>> {
     require_provider(sts)?;
     let (provider, identity) = sts.oidc_providers.verify(token).await?;
-    let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..terms };
+    let mut claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..terms };
+    if let Some(role) = role {
+        let account = sts.access.authenticator.federated_account(&claims.federated_user, &claims.groups).await?;
+        claims = role.assume(sts, &account, claims).await?;
+    }
     let credentials = sts.access.authenticator.create_federated_session(&claims, &*sts.shared.env.rng).await?;
     Ok(Federated { credentials, claims, provider, subject: identity.subject })
 }
@@ -311,15 +339,16 @@ async fn assume_role_with_web_identity<B>(
     sts: &StsService<B>,
     form: &Form,
     id: &str,
-    client: IpAddr,
+    peer: Peer,
     now_ms: u64,
 ) -> S3Result<Response> {
     form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
     require_provider(sts)?;
     let request = SessionRequest::from_form(form, now_ms)?;
+    let role = Role { action: ServiceAction::AssumeRoleWithWebIdentity, path: &request.role, peer };
     let Federated { credentials, claims, provider, subject } =
-        federate(sts, form.require("WebIdentityToken")?, request.claims.clone()).await?;
-    audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, client);
+        federate(sts, form.require("WebIdentityToken")?, request.claims.clone(), Some(role)).await?;
+    audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, peer.client);
     Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
         write_credentials(out, &credentials, claims.expires_ms);
         write_role(out, &claims.federated_user, &request);
@@ -360,6 +389,7 @@ mod tests {
             "",
             "RoleArn=arn:aws:iam::1:role/r",
             "RoleArn=x&RoleSessionName=me",
+            "RoleArn=arn:aws:iam::1:role/readonly/&RoleSessionName=me",
             "RoleArn=arn:aws:iam::1:user/r&RoleSessionName=me",
         ] {
             assert!(SessionRequest::from_form(&Form::parse(form.as_bytes()).unwrap(), 0).is_err(), "{form}");

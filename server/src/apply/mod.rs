@@ -26,7 +26,7 @@ use ozone_common::{Error, ErrorCode, Result};
 
 pub use self::export::Export;
 pub use self::file::Declarations;
-pub use self::plan::Change;
+pub use self::plan::{Change, policy_warnings};
 use self::plan::{Planner, Request};
 pub use self::schedules::describe_schedule;
 pub use self::startup::{ROOT_VARIABLES, Startup};

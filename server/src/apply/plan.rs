@@ -5,6 +5,7 @@ use std::fmt;
 use ozone_client::CallContext;
 use ozone_client::proto::om::v1::{self as om, SettingKind};
 use ozone_common::{Error, ErrorCode, Result};
+use ozone_iam::Policy;
 use prost::Message;
 use serde::Serialize;
 
@@ -66,15 +67,39 @@ impl Change {
         ))
     }
 
-    /// Returns the bucket setting of one kind that the change stores.
-    fn document<M: Message + Default>(&self, kind: SettingKind) -> Option<M> {
-        let document = match &self.request {
-            Request::CreateBucket(request) => &request.settings.iter().find(|it| it.kind == kind as i32)?.document,
-            Request::PutSetting(request) if request.kind == kind as i32 => &request.document,
+    /// Describes the parts that have no effect in the policy that the change stores.
+    pub fn policy_warnings(&self) -> Vec<String> {
+        let warnings = match (&self.request, self.setting(SettingKind::Policy)) {
+            (Request::PutPolicy(om::PutPolicy { document: Some(document), .. }), _) => policy_warnings(document),
+            (_, Some((address, document))) => {
+                let policy = Policy::parse_bucket_policy(&String::from_utf8_lossy(document), &address.bucket);
+                policy.map(|policy| policy.warnings()).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        warnings.iter().map(|warning| format!("{} {}: {warning}", self.kind, self.name)).collect()
+    }
+
+    /// Returns the bucket setting of one kind that the change stores, with its bucket.
+    fn setting(&self, kind: SettingKind) -> Option<(&om::BucketAddress, &[u8])> {
+        let (address, document) = match &self.request {
+            Request::CreateBucket(om::CreateBucket { address, settings, .. }) => {
+                (address, &settings.iter().find(|it| it.kind == kind as i32)?.document)
+            }
+            Request::PutSetting(request) if request.kind == kind as i32 => (&request.address, &request.document),
             _ => return None,
         };
-        Some(M::decode(document.clone()?).expect("the planner has encoded the document from this type"))
+        address.as_ref().zip(document.as_deref())
     }
+
+    fn document<M: Message + Default>(&self, kind: SettingKind) -> Option<M> {
+        Some(M::decode(self.setting(kind)?.1).expect("the planner has encoded the document from this type"))
+    }
+}
+
+/// Describes the parts of an identity policy that have no effect. An invalid policy has none, because it is refused.
+pub fn policy_warnings(document: &str) -> Vec<String> {
+    Policy::parse_identity_policy(document).map(|policy| policy.warnings()).unwrap_or_default()
 }
 
 impl fmt::Display for Change {

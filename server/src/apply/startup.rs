@@ -96,7 +96,7 @@ impl Startup {
         let target = Target { client, context: &context, default_owner: admin, storage_classes: &self.storage_classes };
         let report = |change: super::Change| {
             tracing::info!(%change, "applied a declaration");
-            if let Some(warning) = change.kms_warning().filter(|_| !self.has_kms) {
+            for warning in change.kms_warning().filter(|_| !self.has_kms).into_iter().chain(change.policy_warnings()) {
                 tracing::warn!("{warning}");
             }
         };

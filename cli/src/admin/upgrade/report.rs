@@ -99,6 +99,11 @@ pub(super) async fn of_copy(
     let report = report.await??;
     store.close().context("failed to remove the copy of the OM's store")?;
     notes.retain(|_| !report.is_accepted);
+    notes.push(
+        "A role that has a policy's name limits its STS session. An admin who assumes another role without a session \
+         policy must change it to `role/any`."
+            .to_owned(),
+    );
     Ok(Assessment { report, notes })
 }
 

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use ozone_client::proto::om::v1::{self as om, IdentityChange};
+use ozone_iam::Policy;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -36,11 +37,17 @@ struct IdentityPolicy {
     modified: Time,
     /// The number of users and groups that the policy is attached to.
     attachments: u64,
+    /// The parts of the policy that have no effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<String>,
 }
 
 impl From<om::Policy> for IdentityPolicy {
     fn from(om::Policy { name, document, created_ms, modified_ms, attached }: om::Policy) -> Self {
-        Self { name, document, created: Time(created_ms), modified: Time(modified_ms), attachments: attached }
+        let warnings =
+            Policy::parse_identity_policy(&document).map_or_else(|it| vec![it.to_string()], |it| it.warnings());
+        Self { name, document, created: Time(created_ms), modified: Time(modified_ms), attachments: attached, warnings }
     }
 }
 

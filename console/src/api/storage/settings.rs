@@ -82,6 +82,9 @@ struct BucketPolicy {
     #[schema(example = "{\"Statement\": {\"Effect\": \"Allow\", \"Principal\": {\"AWS\": \"bob\"}, \
         \"Action\": \"s3:GetObject\", \"Resource\": \"arn:aws:s3:::photos/*\"}}")]
     document: String,
+    /// The parts of the policy that have no effect. Ignored in a request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// Get a bucket's policy
@@ -95,7 +98,10 @@ async fn get_bucket_policy(
     Path(path): Path<BucketPath>,
 ) -> Result<Json<BucketPolicy>, ApiError> {
     let document = Setting::new(&state, &caller, &path, SettingKind::Policy).document().await?;
-    Ok(Json(BucketPolicy { document: lossy(&document.unwrap_or_default()) }))
+    let document = lossy(&document.unwrap_or_default());
+    // The policy of a link names its source, whose own page has the warnings.
+    let warnings = Policy::parse_bucket_policy(&document, &path.bucket).map(|it| it.warnings()).unwrap_or_default();
+    Ok(Json(BucketPolicy { document, warnings }))
 }
 
 /// Replace a bucket's policy

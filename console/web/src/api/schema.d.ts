@@ -694,6 +694,7 @@ export interface components {
     };
     BucketPolicy: {
       document: string;
+      warnings?: string[];
     };
     BucketReplication: {
       replication: string;
@@ -969,6 +970,7 @@ export interface components {
       document: string;
       modified: components["schemas"]["Time"];
       name: string;
+      warnings?: string[];
     };
     IdentityPolicyChange: {
       document: string;
@@ -1243,6 +1245,7 @@ export interface components {
         document: string;
         modified: components["schemas"]["Time"];
         name: string;
+        warnings?: string[];
       }[];
       next: string | null;
     };

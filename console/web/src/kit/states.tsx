@@ -26,6 +26,19 @@ export function Notice({ tone = "info", children }: { tone?: Tone; children: Com
   );
 }
 
+/** Shows the server's warnings about a document, if there are any. */
+export function Warnings({ texts = [] }: { texts: string[] | undefined }) {
+  return (
+    <>
+      {texts.map((text) => (
+        <Notice key={text} tone="warning">
+          <Message text={text} />
+        </Notice>
+      ))}
+    </>
+  );
+}
+
 /** Shows the error of a form or an action, if there is one. */
 export function ErrorNotice({ error }: { error: Error | undefined }) {
   return error ? (

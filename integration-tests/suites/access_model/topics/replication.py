@@ -4,8 +4,8 @@ The cluster is its own remote.
 """
 
 from harness.wait import wait_for
-from suites.access_model.model import User
-from suites.access_model.testbed import Testbed
+from suites.access_model.model import REPLICA_WRITES, Statement, User
+from suites.access_model.testbed import Testbed, document
 from suites.access_model.topics.topic import Topic, inline, xml
 
 REMOTE = MOVER = "mover"
@@ -28,6 +28,8 @@ class Replication(Topic):
         self.give_policies(self.users if self.chance(0.5) else self.users[1:])
         self.testbed.create(self)
         self.testbed.om.call("CreateBucket", address=self.destination, owner=MOVER)
+        grant = document([Statement("Allow", REPLICA_WRITES, (f"{self.destination['bucket']}/*",), MOVER)]).encode()
+        self.testbed.om.call("PutSetting", address=self.destination, kind="SETTING_KIND_POLICY", document=grant)
         for address in (self.address, self.destination):
             self.testbed.om.call("UpdateBucket", address=address, versioning="VERSIONING_ENABLED")
 

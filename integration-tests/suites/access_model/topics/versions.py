@@ -40,7 +40,7 @@ class Version:
 
 class Versions(Topic):
     ACTIONS = ("PutObject", "GetObjectVersion", "DeleteObject", "DeleteObjectVersion", "ReplicateObject")
-    ACTIONS += ("ReplicateDelete", "PutObjectRetention", "PutObjectLegalHold", "BypassGovernanceRetention")
+    ACTIONS += ("ReplicateDelete", "PutObjectRetention", "PutObjectLegalHold", "BypassGovernanceRetention", "Repl*")
 
     def create(self) -> None:
         bucket, self.now_ms = self.bucket, int(time.time()) * 1000

@@ -103,4 +103,22 @@ changes! {
     PublicPast "PUBLIC_PAST" Lose
         "Anonymous requests and websites no longer reach snapshots or the trash."
         "Copy the files that must stay public out of them.";
+    PublicKms "PUBLIC_KMS" Lose
+        "Anonymous requests and websites no longer read or write objects with SSE-KMS."
+        "Copy such objects with `--sse AES256` if they must stay public, and change the default encryption.";
+    ServiceDenies "SERVICE_DENIES" Lose
+        "A `Deny` applies to SSE-KMS keys and to STS, also through `*` and `NotAction`."
+        "Narrow the statements that are not meant to cover these actions.";
+    ReplicaWrites "REPLICA_WRITES" Lose
+        "Ownership and wildcards no longer allow the writes of an import or of another site."
+        "Name the source's user as the writer. For an import, allow `s3:ReplicateObject` and `s3:ReplicateDelete`.";
+    NotificationVolumes "NOTIFICATION_VOLUMES" Lose
+        "A notification target without `volumes` takes only the events of `s3v`."
+        "On each manager, list all of its volumes in the target's `volumes`. Events are dropped otherwise.";
+    RangerRanges "RANGER_RANGES" Lose
+        "A Ranger deny applies if its `ip-range` is one that Ranger cannot match, such as `10.0.0.0/8`."
+        "Run `ozone ranger check FILE` of the new release on the service's policies. It lists such values.";
+    TableLocations "TABLE_LOCATIONS" Lose
+        "Dropping, renaming or changing an Iceberg table needs the permission on its location too."
+        "Let the users who manage a table write and delete its files.";
 }

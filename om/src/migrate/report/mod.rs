@@ -15,6 +15,7 @@ mod policies;
 mod quotas;
 #[cfg(test)]
 mod report_test;
+mod restrictions;
 mod rules;
 mod users;
 
@@ -53,6 +54,10 @@ pub struct Settings {
     pub has_metrics_token: bool,
     /// Whether users need an account in an LDAP directory.
     pub has_directory: bool,
+    /// Whether `s3.kms` is set.
+    pub has_kms: bool,
+    /// The notification targets that set `volumes`.
+    pub names_volumes: Vec<String>,
     /// The sections of the OpenID Connect providers, each with whether its user names may be unverified addresses.
     pub providers: Vec<(String, bool)>,
 }
@@ -60,8 +65,8 @@ pub struct Settings {
 /// The changes of access that can apply to a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Whether the cluster has the rules of level 2, or an admin has accepted them. The changes then concern only
-    /// snapshots and the trash. They close leaks, and need no acceptance.
+    /// Whether the cluster has the rules of level 2, or an admin has accepted them. The remaining changes close
+    /// leaks, and need no acceptance.
     pub is_accepted: bool,
     /// The changes, each with at least one finding.
     pub changes: Vec<Section>,
@@ -211,6 +216,7 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         }
         policies::snapshots(cluster, bucket, is_accepted, found);
         policies::public_past(cluster, bucket, found);
+        restrictions::of_bucket(cluster, bucket, found)?;
         if is_accepted {
             continue;
         }
@@ -248,6 +254,7 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         users::admin_listings(cluster, &s3_owners, found);
         users::restrictions(cluster, found);
     }
+    restrictions::of_identity_policies(cluster, found)?;
     let pairs = pairs.finish(found);
     let changes = std::mem::take(&mut found.sections).into_values().collect();
     Ok(Report { is_accepted, changes, pairs, open_buckets })

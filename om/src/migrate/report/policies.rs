@@ -174,11 +174,22 @@ pub(super) fn public_past(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Fi
     if bucket.row.last_snapshot == 0 && bucket.row.layout() != Layout::FileSystemOptimized {
         return;
     }
+    if let Some(reason) = public_reason(cluster, bucket) {
+        let has_policy = bucket.policy.as_ref().is_some_and(PolicyText::may_be_public);
+        let commands = if has_policy { commands::show_bucket_policy(bucket) } else { Vec::new() };
+        found.add(Change::PublicPast, bucket, reason, commands);
+    }
+}
+
+/// Returns why anonymous requests may reach a bucket, if they may.
+pub(super) fn public_reason(cluster: &Cluster<'_>, bucket: &Bucket) -> Option<&'static str> {
     if bucket.policy.as_ref().is_some_and(PolicyText::may_be_public) {
-        found.add(Change::PublicPast, bucket, "its policy names everyone", commands::show_bucket_policy(bucket));
+        Some("its policy names everyone")
     } else if bucket.admits_public && bucket.has_s3_acls {
-        found.add(Change::PublicPast, bucket, "it admits public S3 ACLs", Vec::new());
+        Some("it admits public S3 ACLs")
     } else if bucket.admits_public && cluster.settings.enforces_acls && bucket.row.acl.iter().any(AclRow::is_public) {
-        found.add(Change::PublicPast, bucket, "its ACL has an entry for `world` or `anonymous`", Vec::new());
+        Some("its ACL has an entry for `world` or `anonymous`")
+    } else {
+        None
     }
 }

@@ -342,7 +342,59 @@ fn each_change_is_reported_exactly_if_its_condition_holds() {
         assert!(accepted.changes.iter().all(|section| is_leak(section.code)), "case {index}: {accepted:?}");
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+    covered.extend(RESTRICTIONS.iter().map(|(_, code)| *code).filter(|code| !code.is_empty()));
     assert_eq!(covered, BTreeSet::from_iter(Change::ALL.iter().map(|change| change.section().code)));
+}
+
+const PUBLIC: &str = r#", "Principal": "*""#;
+
+fn notification() -> om::Notification {
+    om::Notification {
+        rules: vec![om::notification::Rule { target: "arn:aws:sqs:::hook".into(), ..Default::default() }],
+    }
+}
+
+fn as_replica(bucket: &mut BucketRow) {
+    bucket.site.get_or_insert_default().is_replica = true;
+}
+
+/// The changes for restrictions that no earlier release enforced.
+const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 14] = [
+    (|f| f.user("bob", Some(statement("Deny", "kms:*", ""))), "SERVICE_DENIES"),
+    (|f| f.policy(statement("Deny", "kms:Decrypt", PUBLIC)), "SERVICE_DENIES"),
+    (|f| f.user("bob", Some(statement("Deny", "*", ""))), ""),
+    (|f| f.set(|it| it.has_kms = true).policy(statement("Allow", "s3:GetObject", PUBLIC)), "PUBLIC_KMS"),
+    (|f| f.set(|it| it.has_kms = true), ""),
+    (|f| f.with(|b| b.has_foreign_ids = true), "REPLICA_WRITES"),
+    (|f| f.with(as_replica), "REPLICA_WRITES"),
+    (
+        |f| {
+            let mut row = crate::tables::site::SiteRow::default();
+            row.mirror.writer = "mover".into();
+            f.with(as_replica).put(crate::tables::site::TABLE, ID.get().to_be_bytes(), &row)
+        },
+        "",
+    ),
+    (|f| f.setting(SettingKind::Notification, &notification()), "NOTIFICATION_VOLUMES"),
+    (|f| f.within("s3v").setting(SettingKind::Notification, &notification()), ""),
+    (|f| f.set(|it| it.names_volumes.push("hook".into())).setting(SettingKind::Notification, &notification()), ""),
+    (|f| f.with(|b| b.ranger = Some(Default::default())), "RANGER_RANGES"),
+    (
+        |f| {
+            let name = [&DirectoryId::ROOT.get().to_be_bytes()[..], b".ozone-catalog/"].concat();
+            f.with(|b| b.layout = 1).put(key::TABLE, key::key(ID, &name), &KeyRow { directory: 9, ..KeyRow::default() })
+        },
+        "TABLE_LOCATIONS",
+    ),
+    (|f| f.with(|b| b.layout = 1), ""),
+];
+
+#[test]
+fn a_cluster_of_the_last_level_learns_which_restrictions_take_effect() {
+    for (index, (change, expected)) in RESTRICTIONS.into_iter().enumerate() {
+        let report = change(&mut Fixture::new()).report(2, 10);
+        assert_eq!(String::from_iter(report.changes.iter().map(|section| section.code)), expected, "case {index}");
+    }
 }
 
 #[test]

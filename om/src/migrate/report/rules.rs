@@ -59,7 +59,7 @@ fn log_target(cluster: &Cluster<'_>, source: &Bucket, logging: &Logging) -> Resu
     row.map(|row| Bucket::read(cluster, &bucket::key(&source.volume, &logging.bucket), row)).transpose()
 }
 
-fn uses_kms(cluster: &Cluster<'_>, bucket: &Bucket) -> Result<bool, CoreError> {
+pub(super) fn uses_kms(cluster: &Cluster<'_>, bucket: &Bucket) -> Result<bool, CoreError> {
     let document = setting::get(&cluster.view, bucket.id(), SettingKind::Encryption)?;
     Ok(document.is_some_and(|it| DefaultEncryption::decode(it).is_ok_and(|default| default.algorithm == "aws:kms")))
 }

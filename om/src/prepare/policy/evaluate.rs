@@ -164,6 +164,11 @@ impl<'a> Evaluator<'a> {
         self.rules().needs_allow(action)
     }
 
+    /// See [`ozone_iam::Evaluator::service_refusal`].
+    pub fn key_refusal(&self, action: ozone_iam::ServiceAction, key: &str) -> Option<&'static str> {
+        self.rules().service_refusal(action, key, &self.conditions(Query::default()))
+    }
+
     /// Returns whether the bucket contains `key`.
     pub fn contains(&self, key: &[u8]) -> Result<bool, CoreError> {
         let Some(bucket) = &self.bucket else { return Ok(false) };

@@ -81,6 +81,21 @@ pub(crate) fn check_job(needs: Needs, subject: Subject, buckets: &Arc<BucketRule
     Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
+/// Fails if a policy denies `action` on the SSE-KMS key `key`. Only the scope of a bucket includes its policy.
+pub(crate) fn check_key(
+    view: &NamespaceView<'_>,
+    (subject, buckets): (&Subject, &BucketRulesCache),
+    scope: needs::Scope,
+    action: ozone_iam::ServiceAction,
+    key: &str,
+) -> Result<(), CoreError> {
+    let needs = Needs::new(scope);
+    let evaluator = Evaluator::new(view, 0, subject, &needs, buckets)?;
+    let Some(reason) = evaluator.and_then(|evaluator| evaluator.key_refusal(action, key)) else { return Ok(()) };
+    let text = format!("user `{}` may not perform {action} with the key `{key}`: {reason}", subject.principal.user);
+    Err(Error::new(ozone_common::ErrorCode::PermissionDenied, text).into())
+}
+
 impl Check {
     /// Returns whether the rules allow all of `needs`, and fails if they refuse one.
     fn decide(&self, evaluator: &Evaluator<'_>, needs: &[Need]) -> Result<bool, CoreError> {

@@ -4,7 +4,7 @@ import { Pencil, Plus, ScrollText, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api, Button, Card, confirm, Empty, formatCount, formatEnum, FormDialog, Loaded, navigate } from "../../kit";
 import { Notice, openDialog, Page, PagedTable, plural, SearchBox, Segmented, TextArea, TextField } from "../../kit";
-import { Time, useGet, usePaged, useQuery, type Schema } from "../../kit";
+import { Time, useGet, usePaged, useQuery, Warnings, type Schema } from "../../kit";
 import { detach, FirstPolicyNote, NameField, NameLink, pageOf, RemoveButton, UNKNOWN_USER } from "./parts";
 import { bucketPolicy, type Template } from "./templates";
 
@@ -146,13 +146,16 @@ export function PolicyPage() {
       }
     >
       <Loaded resource={resource}>
-        {({ document, modified }) => (
+        {({ document, modified, warnings }) => (
           <div class="columns">
             <div>
               <Attachments policy={name} />
             </div>
             <Card title="Document" description={["Changed ", <Time value={modified} />]}>
-              <pre>{document}</pre>
+              <div class="stack">
+                <Warnings texts={warnings} />
+                <pre>{document}</pre>
+              </div>
             </Card>
           </div>
         )}

@@ -3,7 +3,7 @@
 import { Pencil, Plus, ShieldCheck, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api, Badge, Button, Card, Checkbox, confirm, Empty, FormDialog, Loaded, openDialog } from "../../kit";
-import { Select, TextArea, TextField, useGet, type Schema } from "../../kit";
+import { Select, TextArea, TextField, useGet, Warnings, type Schema } from "../../kit";
 import { addressOf, type Address, type Bucket } from "./common";
 
 const POLICY = "/volumes/{volume}/buckets/{bucket}/policy";
@@ -139,6 +139,7 @@ export function AccessCard({ bucket }: { bucket: Bucket }) {
     <Card title="Bucket policy" description="Allows or denies access for other users." actions={actions}>
       <div class="stack">
         <PublicAccess path={path} />
+        <Warnings texts={policy.data?.warnings} />
         <Loaded resource={policy}>
           {({ document }) =>
             document ? (
