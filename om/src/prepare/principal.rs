@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_iam::{Policy, stored_identity_policy};
+use ozone_iam::{Policy, stored_session_policy};
 use parking_lot::Mutex;
 
 use crate::core::access::Principal;
@@ -101,7 +101,7 @@ impl PrincipalCache {
         if let Some(policy) = self.sessions.lock().get(document) {
             return policy.clone();
         }
-        let policy = Arc::new(stored_identity_policy(user, document));
+        let policy = Arc::new(stored_session_policy(user, document));
         let mut sessions = self.sessions.lock();
         if sessions.len() >= ENTRIES_MAX {
             sessions.clear();

@@ -18,8 +18,7 @@ use crate::core::access::{TREE_PATHS_MAX, TreeScan};
 use crate::core::command::Command;
 use crate::log::Log;
 use crate::prepare::convert;
-use crate::tables::bucket::{self, BucketRow};
-use crate::tables::{LAYOUT, LAYOUT_FLOOR, encode, ranger};
+use crate::tables::{LAYOUT, LAYOUT_FLOOR, ranger};
 
 const RWX: &str = "read write execute";
 const OZONE_ALL: &str = "read write create list delete";

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::Error;
+use ozone_iam::ServiceAction;
 use ozone_proto::om::v1::om_request;
 
 use super::{AccessService, Context};
-use crate::core::access::policy::{BucketRulesCache, Change, Needs, Standard};
+use crate::core::access::policy::{BucketRulesCache, Change, Needs, Scope, Standard};
 use crate::core::access::{self, Allowed, Caller, Extent, Policies, Question, RequiredAccess, Subject};
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
@@ -54,6 +55,21 @@ impl CallerRights {
         let needs = operations::s3_actions(op)?.map(|needs| Needs { change, ..needs });
         let standard = Standard::of_request(self.settings.enforces_acls(&self.caller));
         self.check(view, operations::required_access(op)?, needs, standard)
+    }
+
+    /// Fails if a policy denies `action` on the SSE-KMS key `key`.
+    pub fn check_key(
+        &self,
+        view: &NamespaceView<'_>,
+        scope: Scope,
+        action: ServiceAction,
+        key: &str,
+    ) -> Result<(), CoreError> {
+        let reach = match &scope {
+            Scope::Bucket(address) => vec![RequiredAccess::to_reach(address.clone())],
+            Scope::Volume(..) => Vec::new(),
+        };
+        access::policy::check_key(view, (&self.subject_in(view, &reach)?, &self.buckets), scope, action, key)
     }
 
     /// Returns a check of `required` and of `needs`, for whoever the caller is in the target's tenant.

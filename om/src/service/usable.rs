@@ -15,11 +15,11 @@ use ozone_proto::om::v1::{self as om, om_request::Op};
 use ozone_ranger::{Access, Kind, Outcome};
 
 use super::read_check::CallerRights;
-use crate::core::buckets::link;
-use crate::core::command::{Address, Caller, Operation, RequiredAccess};
 use crate::core::access::EXECUTE;
 use crate::core::access::policy::{Needs, Scope, Standard, Target};
 use crate::core::access::ranger::Ranger;
+use crate::core::buckets::link;
+use crate::core::command::{Address, Caller, Operation, RequiredAccess};
 use crate::core::{CoreError, NamespaceView};
 use crate::prepare::{access, operations};
 use crate::tables::bucket::{self, BucketRow};
@@ -70,8 +70,7 @@ impl CallerRights {
         is_s3: bool,
     ) -> Result<Caller, CoreError> {
         let standard = Standard::of_request(is_s3 || self.settings.enforces_acls(&self.caller));
-        let mut check =
-            self.check(view, required, Some(needs), standard)?;
+        let mut check = self.check(view, required, Some(needs), standard)?;
         check.run(view)?;
         Ok(check.caller)
     }

@@ -25,7 +25,7 @@ impl Lake {
         }
     }
 
-    async fn listed(&self, route: Route, prefix: &str, delimiter: &str) -> Result<Vec<String>, ErrorCode> {
+    async fn shown(&self, route: Route, prefix: &str, delimiter: &str) -> Result<Vec<String>, ErrorCode> {
         let list =
             om::ListKeys { bucket: lake(), prefix: bytes(prefix), delimiter: bytes(delimiter), ..Default::default() };
         let Reply::Keys(page) = self.as_bob(route, Op::ListKeys(list)).await.map_err(|it| it.code)? else { panic!() };
@@ -54,11 +54,11 @@ async fn a_listing_fails_at_a_closed_directory_unless_a_delimiter_hides_its_cont
             lake.chmod(path, 0o700).await;
         }
         for prefix in ["", "da", "data/", "data/s"] {
-            assert_eq!(lake.listed(route, prefix, "").await, Err(ErrorCode::PermissionDenied), "{prefix}");
+            assert_eq!(lake.shown(route, prefix, "").await, Err(ErrorCode::PermissionDenied), "{prefix}");
         }
-        assert_eq!(lake.listed(route, "data/", "/").await.unwrap(), ["data/secret/", "data/b"]);
-        assert_eq!(lake.listed(route, "data/b", "").await.unwrap(), ["data/b"]);
-        assert_eq!(lake.listed(route, "open/", "").await.unwrap(), ["open/a"]);
+        assert_eq!(lake.shown(route, "data/", "/").await.unwrap(), ["data/secret/", "data/b"]);
+        assert_eq!(lake.shown(route, "data/b", "").await.unwrap(), ["data/b"]);
+        assert_eq!(lake.shown(route, "open/", "").await.unwrap(), ["open/a"]);
         // The start of a page reveals no name in the directory.
         for start in ["data/secret/a", "data/secret/z"] {
             let list = om::ListKeys { bucket: self::lake(), start_after: bytes(start), ..Default::default() };
@@ -73,8 +73,8 @@ async fn a_private_trash_fails_only_a_listing_that_asks_for_it() {
     let lake = Lake::new(true).await;
     lake.enforce_modes(Some(0o755)).await;
     lake.run("alice", remove("data", true)).await.unwrap();
-    assert_eq!(lake.listed(Route::Native, "", "").await.unwrap(), ["open/a"]);
-    assert_eq!(lake.listed(Route::Native, ".Trash/", "").await, Err(ErrorCode::PermissionDenied));
+    assert_eq!(lake.shown(Route::Native, "", "").await.unwrap(), ["open/a"]);
+    assert_eq!(lake.shown(Route::Native, ".Trash/", "").await, Err(ErrorCode::PermissionDenied));
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn a_grant_on_current_objects_does_not_reach_another_users_trash() {
         let current = ["GetObject", "PutObject", "DeleteObject", "ListBucket"];
         lake.bucket_policy(allow(&current)).await;
         lake.expect("bob", [(remove("data/secret/pay", true), true)]).await;
-        assert_eq!(lake.listed(route, "", "").await.unwrap(), [".Trash/bob/Current/data/secret/pay"]);
+        assert_eq!(lake.shown(route, "", "").await.unwrap(), [".Trash/bob/Current/data/secret/pay"]);
         for path in trashed {
             assert!(!is_allowed(lake.as_bob(route, get(path)).await), "{route:?} {path}");
         }
@@ -95,7 +95,7 @@ async fn a_grant_on_current_objects_does_not_reach_another_users_trash() {
         lake.expect("bob", moves).await;
 
         lake.bucket_policy([allow(&current), allow(&["GetObjectVersion", "ListBucketVersions"])].concat()).await;
-        assert_eq!(lake.listed(route, "", "").await.unwrap().len(), 3);
+        assert_eq!(lake.shown(route, "", "").await.unwrap().len(), 3);
         for path in trashed {
             assert!(is_allowed(lake.as_bob(route, get(path)).await), "{route:?} {path}");
         }

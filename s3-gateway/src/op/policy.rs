@@ -42,6 +42,10 @@ impl<B: Backend> PermissionService<B> {
         let bucket = self.shared.fresh_bucket(&request).await?;
         let policy = Policy::parse_bucket_policy(&text, &bucket.name).and_then(Policy::validate_new);
         let policy = policy.map_err(|error| malformed(error.to_string()))?;
+        // AWS refuses an unknown name too, and its clients would not show the warning.
+        if policy.is_new_form() && !policy.warnings().is_empty() {
+            return Err(malformed(policy.warnings().join("; ")));
+        }
         if policy.is_public() && bucket.rules().public_access_block.block_policy {
             return Err(S3Error::new(
                 S3Code::AccessDenied,
@@ -49,7 +53,7 @@ impl<B: Backend> PermissionService<B> {
             ));
         }
         self.shared.change_setting(&request, SettingKind::Policy, Some(text.into())).await?;
-        Ok(Response::no_content())
+        crate::access::add_warnings(Response::no_content(), &policy)
     }
 
     /// Returns a bucket's policy as it was submitted, without a byte-order mark.

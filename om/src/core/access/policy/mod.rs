@@ -13,8 +13,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::Error;
-use ozone_iam::{Action, Verdict};
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::{Action, ServiceAction, Verdict};
 
 pub(crate) use self::bucket_cache::BucketRulesCache;
 pub use self::context::Change;
@@ -150,6 +150,21 @@ impl Policies {
     pub(super) fn are_at_gateway(&self) -> bool {
         self.0.as_ref().is_none_or(|check| check.standard == Standard::OriginalsOnly)
     }
+}
+
+/// Fails if a policy denies `action` on the SSE-KMS key `key`. Only the scope of a bucket includes its policy.
+pub(crate) fn check_key(
+    view: &NamespaceView<'_>,
+    (subject, buckets): (&Subject, &BucketRulesCache),
+    scope: Scope,
+    action: ServiceAction,
+    key: &str,
+) -> Result<(), CoreError> {
+    let needs = Needs::new(scope);
+    let evaluator = Evaluator::new(view, 0, subject, &needs, buckets)?;
+    let Some(reason) = evaluator.and_then(|evaluator| evaluator.key_refusal(action, key)) else { return Ok(()) };
+    let text = format!("user `{}` may not perform {action} with the key `{key}`: {reason}", subject.principal.user);
+    Err(Error::new(ErrorCode::PermissionDenied, text).into())
 }
 
 impl Check {
