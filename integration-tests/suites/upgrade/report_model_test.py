@@ -82,7 +82,8 @@ def decisions(admin, keys, new_key):
 def is_expected(findings, is_prepared, user, request, is_allowed):
     """Returns whether a bucket's findings explain that the result of a request has become `is_allowed`."""
     if not is_allowed and (".snapshot/" in request or request.endswith(TRASHED)):
-        past = {"PUBLIC_PAST"} if user == "anonymous" else {"SNAPSHOT_POLICIES", "PUBLIC_ACLS", "WRITERS"}
+        policies = "SNAPSHOT_POLICIES" if ".snapshot/" in request else "TRASH_POLICIES"
+        past = {"PUBLIC_PAST"} if user == "anonymous" else {policies, "PUBLIC_ACLS", "WRITERS"}
         return bool(past & {finding["code"] for finding in findings})
     if not is_prepared:
         return bool(EFFECTS[is_allowed] & {finding["effect"] for finding in findings})

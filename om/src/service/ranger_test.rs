@@ -258,10 +258,7 @@ async fn no_move_brings_a_protected_file_under_an_allow() {
     // Nor can a place in the trash pretend that the file came from there.
     lake.expect("root", [(put(".Trash/bob/Current/open/"), true), (chmod(".Trash/bob/Current/open", 0o777), true)])
         .await;
-    let trashed = ".Trash/bob/Current/open/pay";
-    let steps =
-        [(rename("data/other/pay", trashed), true), (get(trashed), false), (rename(trashed, "open/pay"), false)];
-    lake.expect("bob", steps).await;
+    lake.expect("bob", [(rename("data/other/pay", ".Trash/bob/Current/open/pay"), false)]).await;
 }
 
 #[tokio::test]
@@ -623,7 +620,7 @@ async fn only_unbind_ends_the_binding_of_a_name() {
 
 #[tokio::test]
 async fn a_binding_of_the_previous_layout_goes_to_its_name() {
-    let bound = Bound::new("hdfs", &[]).await;
+    let bound = Bound::new("hdfs", &[allow("bob", RWX, "/")]).await;
     let (shared, run) = (&bound.lake.0.om.shared, async |op| drop(bound.lake.run("root", op).await.unwrap()));
     let stored = || {
         ozone_kvstore::Read::scan_prefix(&shared.log.view(), ranger::BINDINGS, b"", std::ops::Bound::Unbounded)

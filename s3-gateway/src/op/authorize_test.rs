@@ -506,7 +506,7 @@ async fn missing_key_is_revealed_only_with_list_permission() {
         fixture.send(call("GET", uri).user("")).await.assert_status(403, "AccessDenied").text("Error", "Message")
     };
     let existing = refusal("/bucket/k").await;
-    assert!(existing.contains("s3:GetObject for user `anonymous`"), "{existing}");
+    assert!(existing.contains("user `anonymous` may not perform s3:GetObject"), "{existing}");
     assert_eq!(refusal("/bucket/absent").await, existing);
     fixture.send(put_policy("GetBucketLocation", "bucket", "")).await.assert_status(204, "");
     fixture.send(call("GET", "/bucket/k").user("")).await.ok();

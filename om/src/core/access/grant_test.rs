@@ -6,6 +6,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::subtree::COMMAND_ENTRIES_MAX;
 use super::test_support::{OWNER, TestBucket, bucket_address, bytes, no_change, request, user};
 use super::{Extent, check, hide_attributes};
+use crate::core::CoreError;
 use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::queries::list;
@@ -269,12 +270,19 @@ fn users_see_only_their_own_uploads() {
     }
     test.fixture.apply(0);
     let required = required_access(&request("stat /")).unwrap().remove(0);
-    for (caller, expected) in [(user("bob"), vec!["u"]), (allowed_by_policy("bob"), vec!["public/u", "u"])] {
+    let listed = |caller: Caller, prefix| {
         let view = test.fixture.view();
         let permissions = check(&view, &test.fixture.settings, &caller, &required, Extent::Whole).unwrap();
-        let page = list::uploads(&view, &bucket_address(), &om::ListUploads::default(), permissions.as_ref()).unwrap();
-        assert_eq!(page.uploads.into_iter().map(|upload| upload.key).collect::<Vec<_>>(), expected);
-    }
+        let request = om::ListUploads { prefix: bytes(prefix), ..Default::default() };
+        match list::uploads(&view, &bucket_address(), &request, permissions.as_ref()) {
+            Ok(page) => Ok(Vec::from_iter(page.uploads.into_iter().map(|upload| upload.key))),
+            Err(CoreError::Rejected(error)) => Err(error.code),
+            Err(stop) => panic!("{stop:?}"),
+        }
+    };
+    assert_eq!(listed(user("bob"), ""), Ok(vec![bytes("u")]));
+    assert_eq!(listed(allowed_by_policy("bob"), "pu"), Ok(vec![bytes("public/u")]));
+    assert_eq!(listed(allowed_by_policy("bob"), ""), Err(ErrorCode::PermissionDenied));
 }
 
 #[test]

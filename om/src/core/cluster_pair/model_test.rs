@@ -178,7 +178,7 @@ impl Cluster {
         };
         let mut all: Vec<_> =
             Site::all(view).unwrap().into_iter().map(bucket).chain(KEYS.into_iter().filter_map(key)).collect();
-        all.push(format!("{:?}", crate::core::buckets::binding::all(view).unwrap()));
+        all.extend(crate::core::buckets::binding::all(view).unwrap().iter().map(|binding| format!("{binding:?}")));
         all.sort();
         all
     }

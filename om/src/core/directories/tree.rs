@@ -155,6 +155,11 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
 
 /// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
 pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> {
+    rename_with(tx, rename, None)
+}
+
+/// Like [`rename`]. A restore passes the [`KeyRow::original_path`] that the entry had at its destination.
+pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, restored: Option<&Bytes>) -> Result<Op, CoreError> {
     let Rename { address, from, to, replace, key_only, if_from, if_to, call_id } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -200,10 +205,11 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
     if in_trash.is_some() {
         tx.require_no_snapshots(id, &source.row)?;
     }
-    let original_path = original::record(tx, &bucket, &source, &ancestors)?;
+    let original_path = restored.cloned().map_or_else(|| original::record(tx, &bucket, &source, &ancestors), Ok)?;
     tx.check_contents((address, &bucket, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
-    let lacks_record = original_path.is_empty() && in_trash.is_some_and(|trash| trash.is_deleted_entry());
+    let lacks_record =
+        restored.is_none() && original_path.is_empty() && in_trash.is_some_and(|trash| trash.is_deleted_entry());
     let arrival = Arrival { renamed_by: *call_id, original_path };
     tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, arrival)?;
     if lacks_record {

@@ -30,6 +30,8 @@ pub(super) enum Kind {
     Move {
         before: Side,
         from: Bytes,
+        /// What the source's row records about its move to the trash.
+        original_path: Bytes,
     },
     /// Creates a file or directory, or replaces a file.
     Put {
