@@ -146,9 +146,12 @@ def check_s3_operations() -> None:
     bob = s3("bob")
     visible = ["a/", "a/acl", "a/closed/", "a/group", "a/own", "a/world"]
     for start in ["", "a/closed/"]:
-        listed = [entry["Key"] for entry in bob.list_objects_v2(Bucket="hdfs", StartAfter=start)["Contents"]]
-        assert listed == [key for key in visible if key > start], listed
-    assert [entry["Key"] for entry in bob.list_object_versions(Bucket="hdfs")["Versions"]] == visible
+        assert not s3_allows(bob.list_objects_v2, StartAfter=start), start
+    assert not s3_allows(bob.list_object_versions)
+    for operation, field in [(bob.list_objects_v2, "Contents"), (bob.list_object_versions, "Versions")]:
+        page = operation(Bucket="hdfs", Prefix="a/", Delimiter="/")
+        listed = [entry["Key"] for entry in page[field]] + [entry["Prefix"] for entry in page["CommonPrefixes"]]
+        assert sorted(listed) == visible, listed
     assert not s3_allows(bob.list_objects_v2, Prefix="a/closed/", Delimiter="/")
     assert "Uploads" not in s3("carol").list_multipart_uploads(Bucket="hdfs")
     assert not s3_allows(bob.copy_object, Key="a/copy", CopySource="hdfs/a/own")

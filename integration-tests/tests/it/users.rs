@@ -170,6 +170,8 @@ fn users_work_with_their_own_keys_and_tokens() {
     let env = Env { clock: constant.clone(), rng: constant, ..Env::system() };
     let [alice_client, bob_client] =
         [&alice_key, &bob_key].map(|[id, secret]| connect(&cluster, credentials::access_key(id, secret), env.clone()));
+    // Only a user who may write somewhere gets an answer about grants.
+    admin(&cluster, "sh bucket create /s3v/bobs --owner bob");
     runtime.block_on(same_client_id_shares_nothing(&alice_client, &bob_client));
     let token_client = connect(&cluster, token.clone(), Env::system());
     runtime.block_on(async {
