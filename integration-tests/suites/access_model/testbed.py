@@ -81,7 +81,7 @@ class Testbed:
         return getattr(self.clients[request.protocol], request.operation)(request, self.logins[request.user.name])
 
     def ask_tester(self, request: Request) -> Any:
-        """Returns the policy tester's verdict, or None for a request that it cannot express. It knows no credentials."""
+        """Returns the policy tester's verdict, or None if it cannot express the request. It knows no credentials."""
         action, user = TESTED_ACTIONS.get(request.operation), request.user
         if request.protocol != "s3" or not action or request.in_session or (user.name and not user.has_key):
             return None

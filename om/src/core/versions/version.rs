@@ -455,16 +455,19 @@ impl<'a> Versions<'a> {
         rows: Bound<&[u8]>,
         seen: Option<Bytes>,
     ) -> Result<Self, CoreError> {
-        let mut keys = Walk::from(view, bucket, names, None)?;
-        let key = keys.next()?;
+        let keys = Walk::from(view, bucket, names, None)?;
         let key_prefix = past::partial_name_prefix(BucketId(bucket.id), prefix);
         let version_rows = scan_from(view, version::TABLE, &key_prefix, rows)?.peekable();
-        Ok(Self { keys, key, version_rows, seen })
+        Ok(Self { keys, key: None, version_rows, seen })
     }
 
     /// Returns the next version with its key's name, and whether it is the key's latest version. Hidden versions are
     /// included.
     pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, CoreError> {
+        // Reading ahead would fail at a closed directory that the caller goes on to skip.
+        if self.key.is_none() {
+            self.key = self.keys.next()?;
+        }
         let version_name = match self.version_rows.peek() {
             None => None,
             Some(Ok((row_key, _))) => Some(past::split(row_key)?.0),
@@ -479,7 +482,6 @@ impl<'a> Versions<'a> {
         if let Some((name, row)) =
             self.key.take_if(|(name, _)| version_name.as_ref().is_none_or(|version_name| *name <= version_name))
         {
-            self.key = self.keys.next()?;
             self.seen = Some(name.clone());
             return Ok(Some((name, VersionRow::current(row), true)));
         }
