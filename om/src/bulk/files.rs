@@ -41,7 +41,8 @@ struct Commands<'a> {
 
 impl Commands<'_> {
     fn run(&mut self, command: Command) -> Result<(), CoreError> {
-        let effects = execute(self.load.settings, &NamespaceView::uncached(self.load.store), self.next, command)?;
+        let request = crate::core::command::CommandRequest::of_cluster(command);
+        let effects = execute(self.load.settings, &NamespaceView::uncached(self.load.store), self.next, request)?;
         effects.reply?;
         self.next.sequence += 1;
         Ok(self.load.store.write(&effects.rows)?)
