@@ -3,8 +3,9 @@
 # pins, installing them once into the cache. AWS CLI 1 comes from the Python registry; version 2 is not published there.
 # `scripts/clients.sh daily/quick.txt` does the same for another list beside that one.
 set -euo pipefail
-requirements=$(cd "$(dirname "$0")/.." && pwd)/integration-tests/clients/${1:-requirements.txt}
-folder=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/clients-$(sha256sum "$requirements" | cut -c1-12)
+root=$(cd "$(dirname "$0")/.." && pwd)
+requirements=$root/integration-tests/clients/${1:-requirements.txt}
+folder=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/clients-$(cat "$root/.python-version" "$requirements" | sha256sum | cut -c1-12)
 
 if [ ! -e "$folder/complete" ]; then
     echo "installing clients into $folder" >&2
@@ -13,7 +14,9 @@ if [ ! -e "$folder/complete" ]; then
     flock 9 # two test runs on a fresh machine
     if [ ! -e "$folder/complete" ]; then
         rm -rf "$folder"
-        python3 -m venv "$folder" >&2
+        . "$root/scripts/install.sh"
+        python=$(find_python)
+        "$python" -m venv "$folder" >&2
         "$folder/bin/pip" install --quiet --disable-pip-version-check -r "$requirements" >&2
         touch "$folder/complete"
     fi

@@ -32,6 +32,39 @@ require() {
     command -v "$1" >/dev/null || _ozone_packages "$2"
 }
 
+# require_version NAME MINIMUM COMMAND...: fails unless the first version that the command prints is MINIMUM or later.
+# Debian's packages of these toolchains are too old, so they are not installed.
+require_version() {
+    local name=$1 minimum=$2 found
+    shift 2
+    found=$("$@" 2>/dev/null | grep -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p) || true
+    printf '%s\n' "$minimum" "${found:-0}" | sort --version-sort --check=quiet && return
+    echo "install $name $minimum or later (found: ${found:-none})" >&2
+    return 1
+}
+
+require_go() {
+    require_version Go 1.27 go version
+}
+
+require_node() {
+    require_version Node.js 26 node --version
+}
+
+require_jdk() {
+    require_version JDK 25 javac --version && require_version Maven 3.10 mvn --batch-mode --version
+}
+
+# Prints the path of the Python that .python-version names, or else of a later one.
+# That file stays at 3.14 until PyIceberg has wheels for 3.15.
+find_python() {
+    local version python
+    version=$(<"$(dirname "${BASH_SOURCE[0]}")/../.python-version")
+    python=python$version
+    "$python" --version >/dev/null 2>&1 || python=python3
+    require_version Python "$version" "$python" --version && "$python" -c 'import sys; print(sys.executable)'
+}
+
 # Installs the browser of the console's tests. Whether a page fits a phone depends on the font.
 install_browser() {
     require "${OZONE_CHROMIUM:-chromium}" chromium || return 1
@@ -72,8 +105,6 @@ install_for_build() {
 install_for_clients() {
     local missing=()
     command -v curl >/dev/null || missing+=(curl)
-    command -v python3 >/dev/null || missing+=(python3)
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     command -v mkfs.ext4 >/dev/null || [ -x /usr/sbin/mkfs.ext4 ] || missing+=(e2fsprogs) # power cuts
     command -v openssl >/dev/null || missing+=(openssl) # a certificate for nginx
     command -v xz >/dev/null || missing+=(xz-utils) # the clusters of earlier releases
