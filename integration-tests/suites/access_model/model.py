@@ -68,7 +68,7 @@ class User:
     # Whether the user has lost a policy, or left a group that restricted her.
     is_restricted: bool = False
     # For `bob`, the tenant's user `acme$bob`.
-    member: "User | None" = None
+    member: User | None = None
     # In a tenant's bucket: the user's name without the tenant, and the groups and statements that `bob` keeps.
     plain_name: str | None = None
     kept_groups: list[Group] = field(default_factory=list)

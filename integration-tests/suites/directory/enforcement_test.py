@@ -1,9 +1,9 @@
 """Buckets that are bound to an `hdfs` and an `ozone` service, whose policies come from files."""
 
 import json
+import tomllib
 
 import pytest
-import tomllib
 
 from harness.logs import scratch_directory
 from harness.program import assert_failed
