@@ -25,7 +25,7 @@ install_packages() {
     mkdir -p "$packages"
     (
         flock 9
-        require npm npm
+        require_node
         if [ ! -e "$packages/complete" ]; then
             cp "$web"/{package.json,package-lock.json,.npmrc} "$packages"
             npm ci --prefix "$packages" --loglevel error --no-audit --no-fund >&2
@@ -64,9 +64,10 @@ case $command in
     build) tool build "${1:-$web/dist}" ;;
     format) run_prettier --write "${@:-${sources[@]}}" ;;
     check)
-        tsc --project "$web"
-        tsc --project "$web/tools"
-        tsc --project "$specs"
+        # The package `typescript` stays at version 5, whose API openapi-typescript and typescript-eslint need.
+        for project in "$web" "$web/tools" "$specs"; do
+            "$web/node_modules/@typescript/native/bin/tsc" --project "$project"
+        done
         (cd "$root" && eslint --max-warnings 0 --config "$web/eslint.config.js" "$web"/{src,tools} "$specs")
         run_prettier --check "${sources[@]}"
         ;;

@@ -90,7 +90,7 @@ function plotOptions(props: ChartProps, width: number, onCursor: (index: number 
 export function TimeChart(props: ChartProps) {
   const { label, time, lines, format } = props;
   const host = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(null);
   const [cursor, setCursor] = useState<number>();
   const shape = [useStore(theme).applied, time.length === 1, ...lines.map((line) => line.label)].join();
 

@@ -53,7 +53,8 @@ export function TextField({ label, hint, onChange, type = "text", ...input }: Te
     <Field label={label} hint={hint}>
       {(attributes) => (
         <input
-          type={type}
+          // Preact's types accept only one kind of input at a time.
+          {...({ type } as { type: "text" })}
           autocomplete="off"
           autocapitalize="off"
           spellcheck={false}

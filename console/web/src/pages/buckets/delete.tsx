@@ -1,6 +1,6 @@
 // Deleting objects, versions and folders.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { api, Button, Form, Message, Modal, Name, Notice, openDialog, plural, reloadAll, TextField } from "../../kit";
 import { toast, type Schema } from "../../kit";
 import { addressOf, type Address, type Bucket } from "./common";
@@ -64,7 +64,7 @@ function DeleteDialog(props: Props) {
   const [outcome, setOutcome] = useState({ deleted: 0, failed: 0, failures: [] as Schema["DeleteFailure"][] });
   const [isFinished, setFinished] = useState(false);
   const isOpen = useRef(true);
-  useEffect(() => () => void (isOpen.current = false), []);
+  useLayoutEffect(() => () => void (isOpen.current = false), []);
   const mustType = targets.some(({ kind }) => kind === "folder") && (versions || bucket.versioning !== "enabled");
   const noun = versions ? "version" : "object";
 

@@ -47,7 +47,7 @@ function neighbour(tiles: Tile[], from: Tile, key: string): Tile | undefined {
   return ahead.sort((a, b) => a.distance - b.distance)[0]?.tile;
 }
 
-function useSize(box: RefObject<HTMLElement>) {
+function useSize(box: RefObject<HTMLElement | null>) {
   const [size, setSize] = useState({ width: 0, height: 0 });
   useLayoutEffect(() => {
     const element = box.current;
@@ -108,12 +108,17 @@ export function Treemap({ entries, measure, up }: TreemapProps) {
           <a
             key={entry.id}
             class="tile"
-            href={entry.href}
-            role={entry.href ? undefined : "img"}
+            {...(entry.href ? { href: entry.href } : { role: "img" })}
             tabIndex={entry === current?.entry ? 0 : -1}
             aria-label={label}
             title={label}
-            style={{ ...bounds, "--tile": `var(--chart-${entry.colour})` }}
+            style={{
+              left: `${bounds.left}px`,
+              top: `${bounds.top}px`,
+              width: `${bounds.width}px`,
+              height: `${bounds.height}px`,
+              "--tile": `var(--chart-${entry.colour})`,
+            }}
             onFocus={() => setFocusedId(entry.id)}
           >
             {hasName && <Name value={entry.name} />}
