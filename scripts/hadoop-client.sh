@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a program of integration-tests/clients/hadoop with Hadoop's own client: `scripts/hadoop-client.sh NAME [ARGUMENT]...`.
-# Each says at its top what it takes. Needs a JDK (17 or later) and Maven.
+# Each says at its top what it takes. Needs a JDK and Maven.
 set -euo pipefail
 [ $# -ge 1 ] || { sed -n '2,3p' "$0" >&2; exit 2; }
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Holds Hadoop's own tests of filesystems against a cluster: `scripts/hadoop-contract.sh URI [SUITE,SUITE]`, all suites where none is named (java/contract).
-# URI is `$OZONE_HDFS_URI`, or `$OZONE_OFS_URI/VOLUME/BUCKET` of a bucket that is there. Needs a JDK (17 or later) and Maven. Prints failures and how many tests ran.
+# URI is `$OZONE_HDFS_URI`, or `$OZONE_OFS_URI/VOLUME/BUCKET` of a bucket that is there. Needs a JDK and Maven. Prints failures and how many tests ran.
 # With `--kerberos CORE_SITE_XML` before URI, the client uses those properties, `$KRB5_CONFIG` and `$KRB5CCNAME`.
 set -uo pipefail
 site=

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: scripts/hdfs-differential.sh URI[,URI] [SEED]...
 # Runs random sequences of filesystem operations on a cluster and on a temporary HDFS, and compares the results.
-# URI is `$OZONE_HDFS_URI` or webhdfs://HOST:PORT. The default seeds are 1 to 4. Needs a JDK (17 or later) and Maven.
+# URI is `$OZONE_HDFS_URI` or webhdfs://HOST:PORT. The default seeds are 1 to 4. Needs a JDK and Maven.
 # Run it as an admin of a cluster that has `om.groups={staff=['alice','bob'],wheel=['alice'],guests=['carol']}`.
 #   OZONE_DIFFERENTIAL_STEPS=N      sets the length of a sequence (200)
 #   OZONE_DIFFERENTIAL_SURVEY=true  reports one difference of every kind, instead of stopping at the first

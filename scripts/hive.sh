@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs Apache Hive (embedded metastore, Tez in local mode) with its warehouse on a running cluster. Needs Maven and JDK 17.
+# Runs Apache Hive (embedded metastore, Tez in local mode) with its warehouse on a running cluster. Needs Maven and a JDK.
 #
 #   scripts/hive.sh "$OZONE_HDFS_URI"
 set -euo pipefail

@@ -35,14 +35,9 @@ tools_directory() {
 
 lint_python() {
     local tools
-    tools=$(tools_directory requirements.txt)
-    if [ ! -e "$tools/complete" ]; then
-        require python3 python3
-        python3 -c 'import ensurepip, venv' 2>/dev/null || _ozone_packages python3-venv
-        python3 -m venv --clear "$tools"
-        "$tools/bin/pip" install --quiet --disable-pip-version-check -r "$config/requirements.txt"
-        touch "$tools/complete"
-    fi
+    # clients.sh takes a path relative to integration-tests/clients.
+    tools=$(scripts/clients.sh ../../scripts/lint/requirements.txt)
+    tools=${tools%/bin}
     "$tools/bin/ruff" check --quiet --no-cache --config "$config/ruff.toml" "${files[@]}"
     if [ ${#sources[@]} -gt 0 ]; then
         "$tools/bin/mypy" --strict --follow-imports silent --no-error-summary --cache-dir "$tools/cache" "${sources[@]}"
@@ -57,7 +52,7 @@ lint_shell() {
 # `go vet` includes the type check. It reads whole packages, so findings in exempt files are left out.
 lint_go() {
     local file findings exempt report
-    require go golang-go
+    require_go
     for file in "${files[@]}"; do
         findings=$(gofmt -d "$file" 2>&1) || [ -n "$findings" ]
         if [ -z "$findings" ] && ! report=$(cd "$(dirname "$file")" && go vet . 2>&1); then
@@ -72,7 +67,7 @@ lint_go() {
 lint_java() {
     local tools
     tools=$(tools_directory pom.xml)
-    require mvn maven
+    require_jdk
     if [ ! -e "$tools/complete" ]; then
         mvn -q -B -f "$config/pom.xml" dependency:copy-dependencies -DoutputDirectory="$tools"
         touch "$tools/complete"
@@ -83,7 +78,7 @@ lint_java() {
 lint_javascript() {
     local tools
     tools=$(tools_directory package.json)
-    require npm npm
+    require_node
     if [ ! -e "$tools/complete" ]; then
         mkdir -p "$tools"
         cp "$config/package.json" "$tools"

@@ -2,7 +2,7 @@
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
 # Usage: scripts/program.sh NAME
 # Names: cargo-nextest aws registry restic nginx krb5kdc prometheus mc minio grpcurl tofu helm kube-apiserver
-#        docker-compose actionlint slapd samba
+#        docker-compose actionlint slapd samba java21
 # Names for the benchmark: garage weed
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
@@ -79,6 +79,8 @@ case $name in
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
     docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
     actionlint) path=bin/actionlint install=(install_conda actionlint) ;;
+    # For the engines and the old Hadoop clients that do not run on Java 25.
+    java21) path=lib/jvm/bin/java install=(install_conda openjdk=21) ;;
     minio) path=bin/minio install=(install_conda minio-server) ;;
     garage) path=bin/garage install=(install_conda garage) ;;
     weed) path=bin/weed install=(install_conda seaweedfs) ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: scripts/ranger-engine.sh SEED [DECISIONS]
 # Compares libs/ranger with Apache Ranger's own engine on random policies, with 100,000 decisions for each service by
-# default. Needs a JDK (17 or later) and Maven.
+# default. Needs a JDK and Maven.
 set -euo pipefail
 [ $# -ge 1 ] || { sed -n '2,4p' "$0" >&2; exit 2; }
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

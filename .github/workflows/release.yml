@@ -25,7 +25,7 @@ jobs:
     env:
       CARGO_INCREMENTAL: "0"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -36,18 +36,13 @@ jobs:
           [ "$GITHUB_REF_NAME" = "v$version" ] || fail "the tag is $GITHUB_REF_NAME, but Cargo.toml has $version"
           grep -qxF "appVersion: $version" packaging/helm/ozone/Chart.yaml || fail "the chart is not for $version"
           grep -qxF "## $version" CHANGELOG.md || fail "CHANGELOG.md has no section $version"
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 22
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
+      - uses: ./.github/actions/toolchains
       - name: Install the build tools
         run: |
           # The checkout belongs to the runner's user, and the container runs as root.
           git config --system safe.directory '*'
           apt-get update
-          apt-get install --yes --no-install-recommends clang default-jdk-headless dpkg-dev libclang-dev lintian maven
+          apt-get install --yes --no-install-recommends clang dpkg-dev libclang-dev lintian
           rustup toolchain install
       - run: cargo xtask dist
       - run: lintian dist/ozone_*.deb
@@ -56,7 +51,7 @@ jobs:
         run: |
           OZONE_DIST=dist OZONE_TEST_CARGO_INSTALL=1 ./test soak artifacts
           [ "$(grep -c '<skipped' target/pytest/artifacts.xml)" = 0 ] || { echo "::error::a test was skipped"; exit 1; }
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -69,10 +64,10 @@ jobs:
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
@@ -92,7 +87,7 @@ jobs:
           archive=ozone-image-${GITHUB_REF_NAME#v}-$(uname -m).tar.gz
           docker save localhost/ozone | gzip >"$archive"
           sha256sum "$archive" >>SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: dist
@@ -107,7 +102,7 @@ jobs:
       contents: write
       packages: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
       - run: sha256sum --check --strict SHA256SUMS

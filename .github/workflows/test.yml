@@ -17,7 +17,8 @@ jobs:
     outputs:
       modes: ${{ steps.soak.outputs.modes || '[""]' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
       - id: soak
         if: github.event_name == 'schedule'
         shell: bash
@@ -36,14 +37,12 @@ jobs:
     env:
       CARGO_INCREMENTAL: "0"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade test builds the latest release.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-      - uses: actions/cache@v4
+      - uses: ./.github/actions/toolchains
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/ozone
@@ -60,5 +59,5 @@ jobs:
   dependencies:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: EmbarkStudios/cargo-deny-action@v2

@@ -154,37 +154,37 @@ class Bucket:
         self.owner, self.name = owner, name
         ozone("sh", "bucket", "create", f"/s3v/{name}", "--layout", "FSO", "--as", owner.name)
 
-    def fill(self, **arguments: str) -> "Bucket":
+    def fill(self, **arguments: str) -> Bucket:
         for key in KEYS:
             self.owner.client.put_object(Bucket=self.name, Key=key, Body=b"data", **arguments)
         return self
 
-    def policy(self, effect: str, *actions: str) -> "Bucket":
+    def policy(self, effect: str, *actions: str) -> Bucket:
         document = policy(self.name, effect, list(actions), Principal={"AWS": "bob"})
         self.owner.client.put_bucket_policy(Bucket=self.name, Policy=document)
         return self
 
-    def group_policy(self, effect: str) -> "Bucket":
+    def group_policy(self, effect: str) -> Bucket:
         ozone("s3", "policy", "create", self.name, "-", stdin=policy(self.name, effect, ["s3:*"]))
         ozone("s3", "policy", "attach", self.name, "--group", "staff")
         return self
 
-    def enable_acls(self) -> "Bucket":
+    def enable_acls(self) -> Bucket:
         controls = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
         self.owner.client.put_bucket_ownership_controls(Bucket=self.name, OwnershipControls=controls)
         return self
 
-    def s3_acl(self) -> "Bucket":
+    def s3_acl(self) -> Bucket:
         self.owner.client.put_bucket_acl(Bucket=self.name, GrantRead="id=bob", GrantWrite="id=bob")
         return self
 
-    def native_acl(self, rights: str) -> "Bucket":
+    def native_acl(self, rights: str) -> Bucket:
         subjects = ("user:bob", "group:staff")
         entries = ",".join(f"{subject}:{rights}{scope}" for subject in subjects for scope in ("", "[DEFAULT]"))
         ozone("sh", "bucket", "addacl", f"/s3v/{self.name}", "-a", entries)
         return self
 
-    def modes(self, directory: str, files: str) -> "Bucket":
+    def modes(self, directory: str, files: str) -> Bucket:
         for path, mode in [*((key, files) for key in KEYS), ("dir", directory), ("", "755")]:
             assert self.owner.web("PUT", f"{self.name}/{path}", op="SETPERMISSION", permission=mode)
         return self

@@ -137,7 +137,7 @@ class DataNode(Connection):
         self.sent = self.acked = self.offset = 0
 
     @classmethod
-    def reader(cls, block: Fields, client: str) -> "DataNode":
+    def reader(cls, block: Fields, client: str) -> DataNode:
         """Connects to the first of the block's locations that is running."""
         request, last = {2: 0, 3: decode(block[1][0])[4][0]}, len(block[3]) - 1
         for index in range(last):
@@ -146,7 +146,7 @@ class DataNode(Connection):
         return cls(block, last, client, 81, request)
 
     @classmethod
-    def writer(cls, block: Fields, index: int, client: str, targets: list) -> "DataNode":
+    def writer(cls, block: Fields, index: int, client: str, targets: list) -> DataNode:
         request = {2: targets, 4: 6, 5: 1 + len(targets), 6: 0, 7: 0, 8: 0, 9: {1: 1, 2: 512}}
         return cls(block, index, client, 80, request)
 

@@ -213,7 +213,7 @@ def fill(cluster: Cluster) -> None:
     for key, size in (("key", 20_000), ("key", 700), ("gone", 5000)):
         cluster.put("versions", key, size, str(size))
     s3.delete_object(Bucket="versions", Key="gone")
-    until = datetime.datetime(2099, 1, 1, tzinfo=datetime.timezone.utc)
+    until = datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC)
     cluster.put("locked", "retained", 5000, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)
     cluster.put("locked", "held", 5000, ObjectLockLegalHoldStatus="ON")
     for kind, arguments in {

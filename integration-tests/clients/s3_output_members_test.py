@@ -44,7 +44,7 @@ KMS = {
     "SSEKMSEncryptionContext": "e30=",
     "BucketKeyEnabled": True,
 }
-FUTURE = datetime.datetime(2140, 1, 1, tzinfo=datetime.timezone.utc)
+FUTURE = datetime.datetime(2140, 1, 1, tzinfo=datetime.UTC)
 TAG = {"Key": "colour", "Value": "blue"}
 
 called: set[str] = set()

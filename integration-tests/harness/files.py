@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def find(directory: Path, pattern: str) -> list[Path]:
-    """Returns the paths that match. Unlike `Path.glob` of Python 3.11, it allows a directory to disappear."""
+    """Returns the paths that match. A directory may disappear during the search."""
     names = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
     return sorted(directory / name for name in names)
 

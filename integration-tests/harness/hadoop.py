@@ -10,11 +10,16 @@ from . import ROOT
 from .dev import DevCluster
 from .paths import CACHE, CLIENTS
 from .program import Variables, run
-from .tools import install
+from .tools import install, tool
 
 
 def require_jdk() -> None:
-    install("a JDK and Maven", "require javac default-jdk-headless && require mvn maven")
+    install("a JDK and Maven", "require_jdk")
+
+
+def java_21() -> Path:
+    """Returns the home of a JDK for programs that do not run on Java 25, such as Hadoop before 3.4.3."""
+    return tool("java21").parents[1]
 
 
 def class_path(module: str, *properties: str) -> str:

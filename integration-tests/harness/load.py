@@ -8,15 +8,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from botocore.exceptions import BotoCoreError, ClientError, ConnectionClosedError, EndpointConnectionError
 
 from . import SEED
 from .objects import Value, contents, read
 from .wait import wait_for
-
-L = TypeVar("L", bound="Load")
 
 BUCKET = "checked"
 THREADS = 2
@@ -38,7 +36,7 @@ class Load:
         self._stop = threading.Event()
         self._threads: list[threading.Thread] = []
 
-    def __enter__(self: L) -> L:
+    def __enter__(self) -> Self:
         self.start()
         return self
 

@@ -28,7 +28,7 @@ class Objects:
         self._numbers = itertools.count()
 
     @classmethod
-    def create(cls, s3: Any, bucket: str = "kept", **options: str) -> "Objects":
+    def create(cls, s3: Any, bucket: str = "kept", **options: str) -> Objects:
         """Creates a bucket with one object. `options` are parameters of PutObject."""
         s3.create_bucket(Bucket=bucket)
         objects = cls(s3, bucket)

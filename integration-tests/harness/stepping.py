@@ -17,8 +17,6 @@ from .files import find
 from .wait import TIMEOUT, wait_for
 
 WRITER_THREAD = "om-group"
-# Python 3.11 lacks these constants.
-F_SETOWN_EX, F_OWNER_TID = 15, 0
 PIECE = 1 << 16
 
 
@@ -33,7 +31,7 @@ class SteppedOm:
         cleanup.callback(self.resume)
         directory = os.open(log, os.O_RDONLY | os.O_DIRECTORY)
         cleanup.callback(os.close, directory)
-        fcntl.fcntl(directory, F_SETOWN_EX, struct.pack("ii", F_OWNER_TID, int(self._thread.name)))
+        fcntl.fcntl(directory, fcntl.F_SETOWN_EX, struct.pack("ii", fcntl.F_OWNER_TID, int(self._thread.name)))
         fcntl.fcntl(directory, fcntl.F_SETSIG, signal.SIGSTOP)
         fcntl.fcntl(directory, fcntl.F_NOTIFY, fcntl.DN_MODIFY | fcntl.DN_MULTISHOT)
 

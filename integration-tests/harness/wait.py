@@ -2,11 +2,8 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from . import IS_LONG
-
-T = TypeVar("T")
 
 # Many attempts start a process, so frequent ones would take the CPU from the cluster that they wait for.
 PAUSE_MIN, PAUSE_MAX = 0.01, 0.5
@@ -14,7 +11,7 @@ PAUSE_MIN, PAUSE_MAX = 0.01, 0.5
 TIMEOUT = 60 if IS_LONG else 180
 
 
-def wait_for(
+def wait_for[T](
     condition: str, attempt: Callable[[], T | None], timeout: float = TIMEOUT, expected: T | None = None
 ) -> T:
     """Calls `attempt` until it returns a true value, or `expected` if that is given. Returns the value."""

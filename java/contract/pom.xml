@@ -9,7 +9,7 @@
   <artifactId>contract</artifactId>
   <name>Hadoop's own tests of what a filesystem has to do, against a cluster</name>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <hadoop.version>3.5.0</hadoop.version>
     <!-- hdfs://HOST:PORT or ofs://HOST:PORT/VOLUME/BUCKET -->
     <uri>hdfs://127.0.0.1:8020</uri>
@@ -43,19 +43,19 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.13.3</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.assertj</groupId>
       <artifactId>assertj-core</artifactId>
-      <version>3.12.2</version>
+      <version>3.27.7</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.mockito</groupId>
       <artifactId>mockito-core</artifactId>
-      <version>4.11.0</version>
+      <version>5.25.0</version>
       <scope>test</scope>
     </dependency>
   </dependencies>

@@ -10,8 +10,8 @@
   <name>ofs:// and o3fs:// for Hadoop</name>
   <description>Volumes, buckets and keys of O3 as a Hadoop filesystem, through the HDFS client that Hadoop has anyway</description>
   <properties>
-    <maven.compiler.source>8</maven.compiler.source>
-    <maven.compiler.target>8</maven.compiler.target>
+    <!-- The jar must load in users' installations of Hadoop 3.3, which run on Java 8 and have this SLF4J. -->
+    <maven.compiler.release>8</maven.compiler.release>
   </properties>
   <dependencies>
     <dependency>

@@ -24,7 +24,7 @@ from .testbed import Testbed
 HOSTS, LINK_MBIT = DATA_SHARDS + PARITY_SHARDS, 1000
 FILE_BYTES, TABLE_BYTES = 512 * MIB, 120 * MIB
 DATA_BYTES = 3 * (2 * FILE_BYTES + TABLE_BYTES)
-OLDER_HADOOP = "3.4.2"
+OLDER_HADOOP = "3.4.3"
 TIMEOUT_SECONDS = 600
 # The time in which the responses to reads that a client has abandoned still arrive.
 TRAILING_SECONDS = 1

@@ -83,7 +83,7 @@ class Traffic:
     """The bytes that each limited link has carried to its host."""
     sent_by_client: int
 
-    def since(self, before: "Traffic") -> tuple[int, int]:
+    def since(self, before: Traffic) -> tuple[int, int]:
         """Returns the bytes that all hosts have sent, and those of the busiest direction of a limited link."""
         sent = [count - before.sent[link] for link, count in self.sent.items()]
         received = [count - before.received[link] for link, count in self.received.items()]

@@ -85,7 +85,7 @@ class Server:
             )
         self.pid = self.process.pid
 
-    def __enter__(self) -> "Server":
+    def __enter__(self) -> Server:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,4 +1,4 @@
-<!-- Pins Checkstyle for scripts/lint.sh. Later versions do not run on Java 17. -->
+<!-- Pins Checkstyle for scripts/lint.sh. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.o3</groupId>
@@ -9,7 +9,7 @@
     <dependency>
       <groupId>com.puppycrawl.tools</groupId>
       <artifactId>checkstyle</artifactId>
-      <version>12.3.1</version>
+      <version>14.6.0</version>
     </dependency>
   </dependencies>
 </project>

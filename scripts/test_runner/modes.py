@@ -7,7 +7,7 @@ from pathlib import Path
 from .crates import Crate
 from .results import from_cargo_test, from_simulator
 from .steps import Step
-from .tools import ACTIONLINT, BROWSER, CLIENTS, END_TO_END, GO, JDK, NPM, SHELLCHECK, VENV
+from .tools import ACTIONLINT, BROWSER, CLIENTS, END_TO_END, GO, JDK, NPM, SHELLCHECK
 
 PROGRAMS = '"$CARGO_TARGET_DIR"/debug'
 SEED = "--seed $OZONE_TEST_SEED"
@@ -53,14 +53,14 @@ BUILD = Step("build", "cargo build --workspace --bins --tests --locked")
 
 UNIT = [
     _nextest("unit", is_end_to_end=False),
-    Step("tests of the benchmark", "scripts/benchmark.sh test", [VENV]),
+    Step("tests of the benchmark", "scripts/benchmark.sh test"),
     Step("tests of this runner", "python3 -m unittest discover -q -t scripts -s scripts/test_runner -p '*_test.py'"),
 ]
 LINTS = [
     Step("lint of JavaScript and TypeScript", "scripts/lint.sh javascript typescript", [NPM], in_background=True),
     Step("tidy", f"{PROGRAMS}/xtask tidy"),
     Step("format", "cargo fmt --all --check"),
-    Step("lint of Python", "scripts/lint.sh python", [VENV]),
+    Step("lint of Python", "scripts/lint.sh python"),
     Step("lint of shell scripts", "scripts/lint.sh shell", [SHELLCHECK]),
     Step("lint of Go", "scripts/lint.sh go", [GO]),
     Step("lint of Java", "scripts/lint.sh java", [JDK]),

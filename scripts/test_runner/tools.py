@@ -15,15 +15,14 @@ class Tool:
     tests: str = ""
 
 
-VENV = Tool("python3-venv", "python3 -c 'import ensurepip' 2>/dev/null || _ozone_packages python3-venv")
 SHELLCHECK = Tool("ShellCheck", "require shellcheck shellcheck")
 ACTIONLINT = Tool("actionlint", "scripts/program.sh actionlint")
-GO = Tool("Go", "require go golang-go", "linearizability::")
-NPM = Tool("npm", "require npm npm", "console_pages::")
+GO = Tool("Go", "require_go", "linearizability::")
+NPM = Tool("Node.js", "require_node", "console_pages::")
 BROWSER = Tool("Chromium", "install_browser")
 JDK = Tool(
     "a JDK and Maven",
-    "require javac default-jdk-headless && require mvn maven",
+    "require_jdk",
     "docs::|encryption::|hadoop::|hadoop_metadata::|hadoop_writers::|tokens::|(kerberos|webhdfs_security)::hadoop",
 )
 CLIENTS = Tool("boto3 and the AWS CLI", "install_for_clients && scripts/clients.sh")

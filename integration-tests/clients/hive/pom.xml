@@ -6,8 +6,8 @@
   <artifactId>hive-check</artifactId>
   <version>1</version>
   <properties>
-    <hive.version>4.1.0</hive.version>
-    <hadoop.version>3.4.1</hadoop.version>
+    <hive.version>4.2.1</hive.version>
+    <hadoop.version>3.5.0</hadoop.version>
     <tez.version>0.10.5</tez.version>
   </properties>
   <dependencies>
@@ -56,6 +56,7 @@
       <artifactId>tez-mapreduce</artifactId>
       <version>${tez.version}</version>
     </dependency>
+    <!-- The libraries below have the versions that Hive and Hadoop are built with. -->
     <dependency>
       <groupId>org.datanucleus</groupId>
       <artifactId>datanucleus-api-jdo</artifactId>

@@ -9,13 +9,13 @@
     <dependency>
       <groupId>org.apache.ranger</groupId>
       <artifactId>ranger-plugins-common</artifactId>
-      <version>2.8.0</version>
+      <version>2.9.0</version>
     </dependency>
     <!-- Ranger evaluates accessed-after-expiry in JavaScript, which the JDK no longer has. -->
     <dependency>
       <groupId>org.openjdk.nashorn</groupId>
       <artifactId>nashorn-core</artifactId>
-      <version>15.4</version>
+      <version>15.7</version>
     </dependency>
   </dependencies>
 </project>

@@ -6,7 +6,7 @@
   <artifactId>yarn</artifactId>
   <version>1</version>
   <properties>
-    <hadoop.version>3.4.2</hadoop.version>
+    <hadoop.version>3.5.0</hadoop.version>
   </properties>
   <dependencies>
     <dependency>
@@ -52,7 +52,8 @@
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-mapreduce-examples</artifactId>
-      <version>${hadoop.version}</version>
+      <!-- WordCount runs on the newer libraries above. -->
+      <version>3.4.3</version>
     </dependency>
   </dependencies>
 </project>

@@ -8,7 +8,7 @@ import tempfile
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -175,7 +175,7 @@ class Kubelet:
         self._api.call("PATCH", f"{CORE}/pods/{name}/status", {"status": {"phase": phase}})
 
     def _report(self, name: str, container: Container, ready: bool) -> None:
-        now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+        now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         conditions = [{"type": "Ready", "status": str(ready), "lastTransitionTime": now}]
         addresses = {"podIP": container.address, "podIPs": [{"ip": container.address}]}
         status = {"phase": "Running", "conditions": conditions} | addresses

@@ -5,11 +5,11 @@ import os
 import signal
 import socket
 import subprocess
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-import tomllib
 from botocore.exceptions import ClientError
 
 from harness.dev import ANY_PORTS, DevCluster, dev_cluster

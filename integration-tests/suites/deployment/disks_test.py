@@ -28,7 +28,7 @@ class Drive:
         mount_tmpfs(self.home, "2g")
         self.home.chmod(0o1777)
 
-    def mount(self, volume: Path) -> "Drive":
+    def mount(self, volume: Path) -> Drive:
         volume.parent.mkdir(exist_ok=True)
         # The datanode could write to the empty mount point, if it tried.
         volume.parent.chmod(0o777)

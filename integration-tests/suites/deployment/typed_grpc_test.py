@@ -38,13 +38,13 @@ class Caller:
     role: str
     flags: tuple[str, ...]
 
-    def sending(self, *entries: str) -> "Caller":
+    def sending(self, *entries: str) -> Caller:
         return replace(self, flags=(*self.flags, *(f"-rpc-header={entry}" for entry in entries)))
 
-    def with_key(self, access_key: str, secret: str) -> "Caller":
+    def with_key(self, access_key: str, secret: str) -> Caller:
         return self.sending(f"authorization: Basic {encode(f'{access_key}:{secret}')}")
 
-    def with_certificate(self, directory: Path) -> "Caller":
+    def with_certificate(self, directory: Path) -> Caller:
         return replace(self, flags=(*self.flags, f"-cert={directory}/identity.pem", f"-key={directory}/identity.pem"))
 
     def command(self, *words: str, flags: tuple[str, ...] = ()) -> list[str]:

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from harness.hadoop import class_path
+from harness.hadoop import class_path, java_21
 from harness.paths import CLIENTS
 from harness.program import run, spawn
 from harness.tools import install
@@ -34,9 +34,9 @@ HUDI = {
 }
 
 
-def write_table(site, cleanup, table_format, properties):
+def write_table(site, cleanup, table_format, properties, requirements, java):
     """Runs both writers. Returns a copy of the table, its rows, and the keys of the acknowledged contended writes."""
-    spark = install("Spark", "scripts/clients.sh spark/requirements.txt")
+    spark = install("Spark", f"scripts/clients.sh spark/{requirements}")
     readers = install("the readers of Delta and Hudi", "scripts/clients.sh lakehouse/requirements.txt")
     directory, jars = site.cluster.directory, [site.jar, class_path(f"lakehouse/{table_format}")]
     site.mkdir("/tables", "alice", "700")
@@ -46,7 +46,7 @@ def write_table(site, cleanup, table_format, properties):
     command = [f"{spark}/spark-submit", "--master=local[1]", f"--driver-class-path={os.pathsep.join(map(str, jars))}"]
     command += [f"--conf={name}={value}" for name, value in (SPARK | properties).items()]
     command += [CLIENTS / "lakehouse/writer.py", table_format, f"{site.root}/tables/events", directory]
-    variables = {"PATH": f"{spark}:{os.environ['PATH']}", "SPARK_LOCAL_IP": "127.0.0.1"}
+    variables = {"PATH": f"{spark}:{os.environ['PATH']}", "SPARK_LOCAL_IP": "127.0.0.1"} | java
     writers = {}
     for user, other in (USERS, reversed(USERS)):
         (directory / user).touch()
@@ -68,7 +68,7 @@ def write_table(site, cleanup, table_format, properties):
 
 
 def test_delta_keeps_every_acknowledged_commit(site, cleanup):
-    table, rows, increments = write_table(site, cleanup, "delta", DELTA)
+    table, rows, increments = write_table(site, cleanup, "delta", DELTA, "requirements.txt", {})
 
     appended = [(f"{user}{number}", number) for user in USERS for number in range(ROUNDS)]
     assert rows == [*appended, ("counter", len(increments))]
@@ -79,7 +79,7 @@ def test_delta_keeps_every_acknowledged_commit(site, cleanup):
 
 
 def test_hudi_keeps_every_acknowledged_commit(site, cleanup):
-    table, rows, updated = write_table(site, cleanup, "hudi", HUDI)
+    table, rows, updated = write_table(site, cleanup, "hudi", HUDI, "4.0.txt", {"JAVA_HOME": str(java_21())})
 
     shared = [(key, int(key in updated)) for key in (f"{user}-shared" for user in USERS)]
     assert rows == sorted([*((user, ROUNDS - 1) for user in USERS), *shared])

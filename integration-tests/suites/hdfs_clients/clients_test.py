@@ -15,7 +15,7 @@ pytestmark = pytest.mark.soak
 
 def test_go_client(directory, gateways):
     source, local = CLIENTS / "hdfs-go", {"GOTOOLCHAIN": "local"}
-    install("colinmarc/hdfs", f"require go golang-go && cd '{source}' && GOTOOLCHAIN=local go mod download")
+    install("colinmarc/hdfs", f"require_go && cd '{source}' && GOTOOLCHAIN=local go mod download")
     build = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", directory / "hdfs-go"]
     run(build, local, timeout=1800, cwd=source)
     gateways.start(0)

@@ -3,7 +3,7 @@
 import pytest
 
 from harness.daemon import daemon, free_ports
-from harness.hadoop import class_path, write_site
+from harness.hadoop import class_path, java_21, write_site
 from harness.paths import CLIENTS
 from harness.program import run
 
@@ -34,8 +34,9 @@ def configure(home, addresses):
 
 def test_hbase(directory, gateways):
     home, libraries = directory / "hbase", class_path("hbase")
-    run(["javac", "-proc:none", "-cp", libraries, "-d", home, CLIENTS / "hbase/Workload.java"])
-    java = ["java", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={home}"]
+    jdk = java_21() / "bin"
+    run([jdk / "javac", "-proc:none", "-cp", libraries, "-d", home, CLIENTS / "hbase/Workload.java"])
+    java = [jdk / "java", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={home}"]
     java += ["-cp", f"{home}:{CLIENTS}/hbase:{libraries}"]
     java += ["-Dorg.apache.hbase.thirdparty.io.netty.tryReflectionSetAccessible=true"]
     java += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED]

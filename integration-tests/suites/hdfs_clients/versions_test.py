@@ -6,7 +6,7 @@ import os
 import pytest
 
 from harness.dev import dev_cluster
-from harness.hadoop import class_path, stored_blocks
+from harness.hadoop import class_path, java_21, stored_blocks
 from harness.program import run
 
 pytestmark = pytest.mark.soak
@@ -18,10 +18,11 @@ BLOCK = 32 << 20
 def test_a_file_of_three_blocks_is_not_fragmented(directory, version):
     (directory / "core-site.xml").write_text("<configuration/>")
     libraries = f"{directory}:{class_path('hadoop-versions', f'hadoop.version={version}')}"
+    java = "java" if version == "3.5.0" else java_21() / "bin/java"
     source, copy = directory / "source", directory / "copy"
     source.write_bytes(os.urandom(3 * BLOCK - 1000))
     with dev_cluster(directory) as cluster:
-        shell = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-cp", libraries, "org.apache.hadoop.fs.FsShell"]
+        shell = [java, "-Xmx512m", "-XX:+UseSerialGC", "-cp", libraries, "org.apache.hadoop.fs.FsShell"]
         shell += [f"-Dfs.defaultFS={cluster.environment['OZONE_HDFS_URI']}", f"-Ddfs.blocksize={BLOCK}"]
         run([*shell, "-put", source, "/file"])
         run([*shell, "-get", "/file", copy])

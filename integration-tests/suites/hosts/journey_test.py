@@ -126,7 +126,7 @@ class Journey:
         """Fills a bucket of three replicas with versions that are locked, encrypted, deleted or made of parts."""
         self.s3.create_bucket(Bucket=VERSIONED, ObjectLockEnabledForBucket=True)
         self.admin.run(f"sh bucket set-replication-config /s3v/{VERSIONED} -r THREE")
-        until = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=1)
+        until = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1)
         options = {
             "deleted": {},
             "encrypted": {"ServerSideEncryption": "AES256"},

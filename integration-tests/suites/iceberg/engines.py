@@ -13,7 +13,7 @@ from pathlib import Path
 import requests
 
 from harness.daemon import daemon, free_ports
-from harness.hadoop import class_path, require_jdk
+from harness.hadoop import class_path, java_21, require_jdk
 from harness.paths import CLIENTS
 from harness.program import ENVIRONMENT, run
 from harness.tools import install
@@ -70,7 +70,8 @@ def shell(command, directory, variables, setup=""):
 
 class Spark(Engine):
     def __init__(self):
-        self.python = install("Spark", "scripts/clients.sh spark/requirements.txt") + "/python3"
+        self.python = install("Spark", "scripts/clients.sh spark/4.0.txt") + "/python3"
+        self.java_home = java_21()
         self.jars = class_path("iceberg/spark")
 
     def _start(self, settings, ca_file, directory):
@@ -83,7 +84,7 @@ class Spark(Engine):
         }
         (directory / "spark-defaults.conf").write_text("\n".join([settings, *map(" ".join, local.items())]))
         variables = {"SPARK_CONF_DIR": str(directory), "SPARK_LOCAL_IP": "127.0.0.1", "PYSPARK_PYTHON": self.python}
-        return shell([self.python, SHELL, self.name], directory, variables)
+        return shell([self.python, SHELL, self.name], directory, variables | {"JAVA_HOME": str(self.java_home)})
 
 
 class Trino(Engine):
@@ -122,7 +123,7 @@ class Trino(Engine):
             assert "error" not in page, f"{statement}: {json.dumps(page['error'], indent=1)}"
             return rows
 
-        with daemon([self.home / "jdk/bin/java", *options, *server], log, lambda: "SERVER STARTED" in log.read_text()):
+        with daemon(["java", *options, *server], log, lambda: "SERVER STARTED" in log.read_text()):
             yield execute
 
 

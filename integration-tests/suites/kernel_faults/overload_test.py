@@ -47,7 +47,7 @@ class Client:
         key, started = str(next(self._numbers)), time.monotonic()
         try:
             outcome = await asyncio.wait_for(self._send(key), TIMEOUT)
-        except (OSError, asyncio.TimeoutError) as error:
+        except (TimeoutError, OSError) as error:
             outcome = repr(error)
         self.results.append(Result(key, started, time.monotonic(), outcome))
         return self.results[-1]
@@ -78,7 +78,7 @@ class Client:
         await asyncio.gather(*(repeat() for _ in range(PEAK_CLIENTS)))
         return sum(result.started >= started for result in self.results) / (time.monotonic() - started)
 
-    async def offer(self, rate: float, seconds: float) -> list["asyncio.Task[Result]"]:
+    async def offer(self, rate: float, seconds: float) -> list[asyncio.Task[Result]]:
         """Starts PUTs at a fixed rate, regardless of the responses."""
         started, tasks = time.monotonic(), []
         for number in range(int(rate * seconds)):

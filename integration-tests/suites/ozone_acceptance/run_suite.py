@@ -57,7 +57,7 @@ def copy_tests(source, home, cluster, secret):
         r"\bom:9862": cluster.environment["OZONE_OM_ADDRESS"],
         "http://s3g:9878": cluster.environment["OZONE_S3_ENDPOINT"],
         "http://httpfs:14000": cluster.environment["OZONE_WEBHDFS_ENDPOINT"],
-        # Python 3.11 requires the flags at the start of a regular expression.
+        # Python requires the flags at the start of a regular expression.
         r"\^\(\?m\)": "(?m)^",
     }
     keys = {r"(?m)(?<=aws_access_key_id )[a-z]+$": "hadoop", r"(?m)(?<=aws_secret_access_key )[a-z]+$": secret}

@@ -55,11 +55,11 @@ def test_rclone(workload):
 
 @pytest.mark.parametrize("source", ["go", "minio-go"])
 def test_go_sdk(workload, source):
-    workload(build(source, "require go golang-go && go build -o day .") / "day")
+    workload(build(source, "require_go && go build -o day .") / "day")
 
 
 def test_javascript_sdk(workload):
-    workload("node", build("js", "require npm npm && npm install --no-audit --no-fund --ignore-scripts") / "round.mjs")
+    workload("node", build("js", "require_node && npm install --no-audit --no-fund --ignore-scripts") / "round.mjs")
 
 
 @pytest.mark.parametrize("client", ["sdk", "s3a"])

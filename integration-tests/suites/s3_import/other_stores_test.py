@@ -82,7 +82,7 @@ def seaweedfs(directory):
         "-ip.bind=127.0.0.1",
     ]
     command += ["-s3", f"-s3.config={directory}/s3.json", "-s3.port.iceberg=0", "-master.telemetry=false"]
-    command += ["-master.volumeSizeLimitMB=64", "-volume.max=100", *map("{}={}".format, names, ports)]
+    command += ["-master.volumeSizeLimitMB=64", "-volume.max=100", *map("{}={}".format, names, ports, strict=True)]
     command += [f"-{role}.localSocket={directory}/{role}.sock" for role in ("s3", "filer")]
     store = Store(f"http://127.0.0.1:{ports[0]}", s3.key_pair("test", secret))
     with daemon(command, directory / "weed.log", lambda: is_ready(store)):

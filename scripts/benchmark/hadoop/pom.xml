@@ -39,19 +39,19 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter-api</artifactId>
-      <version>5.13.3</version>
+      <version>6.1.3</version>
     </dependency>
-    <!-- The release that Spark 4.0 uses. -->
+    <!-- The release that Spark 4.3 uses. -->
     <dependency>
       <groupId>org.apache.parquet</groupId>
       <artifactId>parquet-hadoop</artifactId>
-      <version>1.15.2</version>
+      <version>1.17.0</version>
     </dependency>
     <!-- TeraSort. It runs on the newer libraries above. -->
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-mapreduce-examples</artifactId>
-      <version>3.4.2</version>
+      <version>3.4.3</version>
       <exclusions>
         <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
       </exclusions>

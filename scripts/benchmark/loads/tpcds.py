@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import duckdb  # type: ignore[import-not-found, unused-ignore]
 import duckdb_extensions  # type: ignore[import-not-found, import-untyped, unused-ignore]
@@ -32,7 +32,6 @@ from .hadoop import ROOT
 
 SYSTEMS, HOSTS = ("hdfs", "o3"), 3
 WARM_UP_QUERIES, WARM_UP_ROWS = 3, 200_000
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -88,7 +87,7 @@ class _Meter:
     cpu_seconds: float = 0
     network_bytes: int = 0
 
-    def run(self, action: Callable[[], T]) -> T:
+    def run[T](self, action: Callable[[], T]) -> T:
         traffic = self.switch.traffic()
         start, cpu = time.monotonic(), cpu_seconds(self.cluster.pids)
         result = action()

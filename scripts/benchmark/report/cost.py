@@ -1,11 +1,10 @@
 """The cost of a job, with the price file and the formula of `ozone freon dfsio --prices`."""
 
 import math
+import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-
-import tomli  # type: ignore[import-not-found, unused-ignore]
 
 from ..catalog import GIB
 from ..errors import BenchmarkError
@@ -31,7 +30,7 @@ class Prices:
 def load_prices(path: Path) -> Prices:
     """Reads a price file."""
     try:
-        fields = tomli.loads(path.read_text())
+        fields = tomllib.loads(path.read_text())
     except (OSError, ValueError) as error:
         raise BenchmarkError(f"failed to read prices from {path}: {error}") from error
     for name, value in fields.items():

@@ -5,6 +5,7 @@
   <artifactId>iceberg-flink</artifactId>
   <version>1</version>
   <properties>
+    <!-- The latest series for which Iceberg has a runtime. -->
     <flink.version>2.1.0</flink.version>
   </properties>
   <dependencies>
@@ -36,12 +37,12 @@
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-client-runtime</artifactId>
-      <version>3.4.2</version>
+      <version>3.5.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-client-api</artifactId>
-      <version>3.4.2</version>
+      <version>3.5.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.iceberg</groupId>

@@ -8,8 +8,8 @@
   <dependencies>
     <dependency>
       <groupId>io.delta</groupId>
-      <artifactId>delta-spark_2.13</artifactId>
-      <version>4.0.1</version>
+      <artifactId>delta-spark_4.3_2.13</artifactId>
+      <version>4.5.0</version>
       <exclusions>
         <exclusion>
           <groupId>*</groupId>
@@ -20,7 +20,7 @@
     <dependency>
       <groupId>io.delta</groupId>
       <artifactId>delta-storage</artifactId>
-      <version>4.0.1</version>
+      <version>4.5.0</version>
       <exclusions>
         <exclusion>
           <groupId>*</groupId>
