@@ -88,14 +88,14 @@ class DevCluster:
 
     def _track(self, role: str, pid: int) -> None:
         self.roles[role].pid = pid
-        self._pidfds[role] = pidfd = os.pidfd_open(pid)
+        self._pidfds[role] = pidfd = open_process(pid)
         self._cleanup.callback(os.close, pidfd)
         self._cleanup.callback(_kill, pidfd)
 
 
 def _kill(pidfd: int) -> None:
     with suppress(ProcessLookupError):  # The process has exited already.
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        send_signal(pidfd, signal.SIGKILL)
     select.select([pidfd], [], [])
 
 

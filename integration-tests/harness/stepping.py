@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from .files import find
+from .pidfd import open_process, send_signal
 from .wait import TIMEOUT, wait_for
 
 WRITER_THREAD = "om-group"
@@ -25,7 +26,7 @@ class SteppedOm:
 
     def __init__(self, pid: int, log: Path, cleanup: ExitStack) -> None:
         (self._thread,) = (it for it in Path(f"/proc/{pid}/task").iterdir() if _name(it) == WRITER_THREAD)
-        self._log, self._pidfd = log, os.pidfd_open(pid)
+        self._log, self._pidfd = log, open_process(pid)
         self._starts = {path: len(_used_part(path, 0)) for path in find(log, "*.log")}
         cleanup.callback(os.close, self._pidfd)
         cleanup.callback(self.resume)
@@ -39,12 +40,12 @@ class SteppedOm:
         return (self._thread / "stat").read_text().rsplit(")", 1)[1].split()[0] == "T"
 
     def stop(self) -> None:
-        signal.pidfd_send_signal(self._pidfd, signal.SIGSTOP)
+        send_signal(self._pidfd, signal.SIGSTOP)
         wait_for("the OM has stopped", self.is_stopped)
 
     def resume(self) -> None:
         with suppress(ProcessLookupError):  # The test has killed it.
-            signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
+            send_signal(self._pidfd, signal.SIGCONT)
 
     def written(self) -> bytes:
         """Returns the bytes that the OM has added to its log since the stepping began."""

@@ -197,15 +197,15 @@ def duckdb(bucket):
     yield duckdb.__version__
     database.execute(f"COPY (SELECT range AS n, range % 7 AS day FROM range(50000)) TO 's3://{bucket}/a b/n.parquet' (ROW_GROUP_SIZE 10000)")
     yield "put"
-    assert database.sql(f"SELECT sum(n) FROM 's3://{bucket}/a b/n.parquet'").fetchone() == (1249975000,)
+    assert database.execute(f"SELECT sum(n) FROM 's3://{bucket}/a b/n.parquet'").fetchone() == (1249975000,)
     yield "get"
-    assert database.sql(f"SELECT count(*) FROM 's3://{bucket}/a b/n.parquet' WHERE n < 10").fetchone() == (10,)
+    assert database.execute(f"SELECT count(*) FROM 's3://{bucket}/a b/n.parquet' WHERE n < 10").fetchone() == (10,)
     yield "range"
     database.execute(f"COPY (SELECT md5(range::VARCHAR) AS text FROM range(800000)) TO 's3://{bucket}/large.csv'")
-    assert database.sql(f"SELECT count(DISTINCT text) FROM 's3://{bucket}/large.csv'").fetchone() == (800000,)
+    assert database.execute(f"SELECT count(DISTINCT text) FROM 's3://{bucket}/large.csv'").fetchone() == (800000,)
     yield "multipart"
     database.execute(f"COPY (SELECT range AS n, range % 7 AS day FROM range(700)) TO 's3://{bucket}/t' (FORMAT parquet, PARTITION_BY day)")
-    assert database.sql(f"SELECT count(*) FROM read_parquet('s3://{bucket}/t/*/*.parquet') WHERE day = 3").fetchone() == (100,)
+    assert database.execute(f"SELECT count(*) FROM read_parquet('s3://{bucket}/t/*/*.parquet') WHERE day = 3").fetchone() == (100,)
     yield "list"
 
 
