@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from .daemon import wait_until_ready
+from .pidfd import open_process, send_signal
 from .program import Variables, attempt, output, program, run, spawn
 
 LISTENERS = "s3 s3-tls s3-http hdfs webhdfs webhdfs-tls om om-http scm scm-http datanode datanode-http console".split()
