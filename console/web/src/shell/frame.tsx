@@ -90,6 +90,7 @@ function Sidebar({ path, children }: { path: string; children?: ComponentChildre
   const { choice } = useStore(theme);
   const entries = ROUTES.flatMap(({ nav, allow, path }) => (nav && allow?.(session) !== false ? { ...nav, path } : []));
   const isCurrent = (entry: string) => path === entry || path.startsWith(`${entry}/`);
+  const role = session.isAdmin ? "Administrator" : "User";
   const account = [
     { label: "API description", icon: FileJson, onSelect: () => open("/api/v1/openapi.json") },
     { label: "Log out", icon: LogOut, onSelect: logOut },
@@ -125,11 +126,10 @@ function Sidebar({ path, children }: { path: string; children?: ComponentChildre
         </div>
       </div>
       <div class="account">
-        <Menu label={`Account of ${session.user}`} items={account}>
-          <span class="avatar">{Array.from(session.user)[0]?.toUpperCase()}</span>
+        <Menu label={`Account of ${session.user}, ${role}`} items={account}>
+          <span class="avatar" data-initial={Array.from(session.user)[0]?.toUpperCase()} />
           <span class="account-name">
-            <Name value={session.user} />
-            <small>{session.isAdmin ? "Administrator" : "User"}</small>
+            <Name value={session.user} /> <small>{role}</small>
           </span>
           <ChevronsUpDown />
         </Menu>

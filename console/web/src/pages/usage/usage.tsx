@@ -94,7 +94,7 @@ function Gaps({ gaps }: { gaps: Schema["UsageGaps"] }) {
       )}
       {gaps.isPartial && (
         <Notice tone="warning">
-          <b>These figures are lower bounds.</b> There is too much here to count at once; open a smaller part.
+          <b>These figures are lower bounds.</b> Some folders are closed to you, or there is too much to count at once.
         </Notice>
       )}
       {gaps.isTooDeep && (
