@@ -22,6 +22,7 @@ const FILES: &[&str] = &[
     "om/v1/identity.proto",
     "om/v1/service.proto",
     "om/v1/setting.proto",
+    "om/v1/share.proto",
     "om/v1/site.proto",
     "om/v1/cluster_pair.proto",
     "om/v1/usage.proto",

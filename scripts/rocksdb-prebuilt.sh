@@ -3,8 +3,8 @@
 # The file is RocksDB's own Java build: it exports the whole C interface and needs nothing of a JVM.
 # Fails, printing why, where the artifact cannot be had; the caller then builds from source.
 set -euo pipefail
-version=10.4.2
-jar_sha256=34a9b9ab5bdb128c058363d72a83ab5d0a498a97df9cf1291f1a6e9260bb70b1
+version=11.8.1
+jar_sha256=826c39c35f6a59b7ec9833dd0a813188f310506129ef5e19518611ddbc67ad2d
 folder=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}/rocksdb-$version
 library=$folder/librocksdb.so
 

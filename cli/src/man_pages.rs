@@ -45,7 +45,8 @@ mod tests {
     #[test]
     fn each_listed_subcommand_has_a_page() {
         let directory = tempfile::tempdir().unwrap();
-        ManPages { directory: directory.path().join("man1") }.run(crate::Cli::command()).unwrap();
+        let code = ManPages { directory: directory.path().join("man1") }.run(crate::Cli::command()).unwrap();
+        assert_eq!(code, std::process::ExitCode::SUCCESS);
         let read = |name: &str| {
             let page = std::fs::read_to_string(directory.path().join(format!("man1/{name}.1")));
             page.unwrap_or_else(|error| panic!("{name}: {error}")).replace(r"\-", "-")

@@ -10,7 +10,7 @@ use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::fmt::strtime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
-use jiff::{Span, Timestamp, ToSpan, Zoned};
+use jiff::{Span, Timestamp, ToSpan, ZonedDateTime};
 use ozone_common::env::Env;
 
 use crate::exit::{self, Usage};
@@ -20,7 +20,7 @@ const EXAMPLES: &str = "expected a time such as `2027-01-03 14:30`, `yesterday 1
 /// A time that the user has typed, in the zone in which it was understood.
 #[derive(Clone, Debug)]
 pub struct PastTime {
-    time: Zoned,
+    time: ZonedDateTime,
     last_ms: u64,
 }
 
@@ -37,12 +37,12 @@ impl PastTime {
                 bail!(Usage(format!("this host has no time zone `{}`; set TZ to one such as UTC", name.display())))
             }
         };
-        let now = Timestamp::from_millisecond(Env::system().clock.now_ms().try_into()?)?.to_zoned(zone);
+        let now = Timestamp::from_millisecond(Env::system().clock.now_ms().try_into()?)?.to_zoned_datetime(zone);
         Self::parse_at(text, &now)
             .map_err(|error| Usage(format!("invalid time `{text}`: {}", exit::describe(&error))).into())
     }
 
-    fn parse_at(text: &str, now: &Zoned) -> Result<Self> {
+    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Self> {
         let text = text.trim();
         let time = match relative(text, now)?.or(unix(text, now)?) {
             Some(time) => time,
@@ -80,23 +80,23 @@ pub fn local(ms: u64) -> String {
 
 fn in_zone(ms: u64, zone: TimeZone) -> String {
     let time = Timestamp::from_second((ms / 1000).cast_signed());
-    time.map_or_else(|_| format!("{ms} ms after 1970"), |time| format(&time.to_zoned(zone)))
+    time.map_or_else(|_| format!("{ms} ms after 1970"), |time| format(&time.to_zoned_datetime(zone)))
 }
 
 /// Formats a time as `2027-01-03 14:30:00 +01:00 (Europe/Berlin)`, which [`PastTime::parse`] accepts.
-fn format(time: &Zoned) -> String {
+fn format(time: &ZonedDateTime) -> String {
     let abbreviation = time.strftime("%Z").to_string();
     let is_word = abbreviation.starts_with(|letter: char| letter.is_ascii_alphabetic());
     let name = time.time_zone().iana_name().or(is_word.then_some(&abbreviation));
     format!("{}{}", time.strftime("%F %T%.f %:z"), name.map(|name| format!(" ({name})")).unwrap_or_default())
 }
 
-fn whole_second(time: &Zoned) -> Result<Zoned> {
-    Ok(Timestamp::from_second(time.timestamp().as_second())?.to_zoned(time.time_zone().clone()))
+fn whole_second(time: &ZonedDateTime) -> Result<ZonedDateTime> {
+    Ok(Timestamp::from_second(time.timestamp().as_second())?.to_zoned_datetime(time.time_zone().clone()))
 }
 
 /// Parses `now`, or a duration with `ago`.
-fn relative(text: &str, now: &Zoned) -> Result<Option<Zoned>> {
+fn relative(text: &str, now: &ZonedDateTime) -> Result<Option<ZonedDateTime>> {
     let lower = text.to_ascii_lowercase();
     if lower == "now" {
         return whole_second(now).map(Some);
@@ -115,14 +115,14 @@ fn relative(text: &str, now: &Zoned) -> Result<Option<Zoned>> {
 }
 
 /// Parses seconds since the Unix epoch, as `date +%s` prints them, or the milliseconds of O3's JSON.
-fn unix(text: &str, now: &Zoned) -> Result<Option<Zoned>> {
+fn unix(text: &str, now: &ZonedDateTime) -> Result<Option<ZonedDateTime>> {
     let digits = text.strip_prefix('@').unwrap_or(text);
     let time = match (digits.parse(), digits.len()) {
         (Ok(seconds), 10) => Timestamp::from_second(seconds)?,
         (Ok(ms), 13) => Timestamp::from_millisecond(ms)?,
         _ => return Ok(None),
     };
-    Ok(Some(time.to_zoned(now.time_zone().clone())))
+    Ok(Some(time.to_zoned_datetime(now.time_zone().clone())))
 }
 
 /// The parts that the words of a time have given.
@@ -245,7 +245,7 @@ impl Words {
         if zone.is_empty() { Ok(()) } else { self.add_name(zone) }
     }
 
-    fn resolve(self, now: &Zoned) -> Result<Zoned> {
+    fn resolve(self, now: &ZonedDateTime) -> Result<ZonedDateTime> {
         let zone = match (&self.zone, self.offset, &self.abbreviation) {
             (Some(zone), ..) => zone.clone(),
             (None, Some(offset), None) => TimeZone::fixed(offset),
@@ -257,7 +257,7 @@ impl Words {
             (Some(time), _) => date.to_datetime(time),
             (None, Some(0)) => bail!("`today` needs a time of day, as in `today 09:00`"),
             (None, Some(_)) => date.to_datetime(now.time()),
-            (None, None) => date.to_zoned(zone.clone())?.datetime(),
+            (None, None) => date.to_zoned_datetime(zone.clone())?.datetime(),
         };
         self.in_zone(civil, zone)
     }
@@ -282,7 +282,7 @@ impl Words {
     }
 
     /// Returns the one instant at which the clocks of `zone` showed `civil`, with the typed offset and abbreviation.
-    fn in_zone(&self, civil: DateTime, zone: TimeZone) -> Result<Zoned> {
+    fn in_zone(&self, civil: DateTime, zone: TimeZone) -> Result<ZonedDateTime> {
         let shown = civil.strftime("%F %T");
         let name = zone.iana_name().unwrap_or("the local zone");
         let offsets = match zone.to_ambiguous_timestamp(civil).offset() {
@@ -292,7 +292,7 @@ impl Words {
         };
         let mut times = Vec::new();
         for offset in offsets.into_iter().filter(|offset| self.offset.is_none_or(|typed| typed == *offset)) {
-            times.push(offset.to_timestamp(civil)?.to_zoned(zone.clone()));
+            times.push(offset.to_timestamp(civil)?.to_zoned_datetime(zone.clone()));
         }
         if let Some(typed) = &self.abbreviation {
             times.retain(|time| time.strftime("%Z").to_string() == *typed);
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     /// Monday, 2027-01-04 15:20:30.400 in Berlin.
-    fn now() -> Zoned {
+    fn now() -> ZonedDateTime {
         "2027-01-04T15:20:30.4+01:00[Europe/Berlin]".parse().unwrap()
     }
 

@@ -15,14 +15,11 @@ pub fn program() -> &'static Path {
         if let Some(path) = std::env::var_os("OZONE_PROGRAM") {
             return path.into();
         }
-        // Test executables are in <target>/<profile>/deps, and binaries are one level up.
+        // Binaries are in TARGET/PROFILE, and test executables in its subdirectory build/PACKAGE/HASH/out.
         let current_exe = std::env::current_exe().expect("failed to find the current executable");
-        let directory = current_exe.parent().expect("the executable should have a parent directory");
-        let directory = if directory.ends_with("deps") {
-            directory.parent().expect("deps should have a parent")
-        } else {
-            directory
-        };
+        let directory =
+            current_exe.ancestors().nth(if current_exe.with_file_name("").ends_with("out") { 5 } else { 1 });
+        let directory = directory.expect("the executable should be in a build directory");
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut build = Command::new(cargo);
         build.args(["build", "--quiet", "--locked", "-p", "ozone-cli"]).current_dir(root());

@@ -88,10 +88,9 @@ impl Response {
     /// # Errors
     /// `InternalError` if `text` contains control characters, which cannot have come from a request header.
     pub fn text(self, name: HeaderName, text: &str) -> S3Result<Self> {
-        let value =
-            HeaderValue::from_str(text).or_else(|_| HeaderValue::from_bytes(text.as_bytes())).map_err(|_| {
-                S3Error::from(Error::internal(format!("the value of header {name} contains control characters")))
-            })?;
+        let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
+            S3Error::from(Error::internal(format!("the value of header {name} contains control characters")))
+        })?;
         Ok(self.header(name, value))
     }
 

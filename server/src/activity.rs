@@ -62,7 +62,7 @@ pub(crate) fn report_activity(
         let mut since = clock.boot();
         let mut watcher = AlertWatcher::default();
         let mut alerts = Vec::new();
-        for number in 0_u64.. {
+        for number in 0_u64..=u64::MAX {
             interval.tick().await;
             let full_disks = full_disks.borrow().clone();
             let Some(scm) = &scm else { continue };

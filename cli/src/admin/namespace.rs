@@ -167,7 +167,7 @@ impl<'a> Entity<'a> {
         if usage.is_partial || usage.pending_keys > 0 {
             static WARNING: std::sync::Once = std::sync::Once::new();
             WARNING
-                .call_once(|| print_stderr("warning: figures may be too low, because the OM has not counted all keys"));
+                .call_once(|| print_stderr("warning: figures may be too low, because the OM has not counted all keys, or you may not list them all"));
         }
         Ok(usage)
     }
@@ -312,7 +312,15 @@ impl<'a> Entity<'a> {
                 let bucket = self.bucket();
                 let prefix = own().prefix;
                 let limit = LIST_LIMIT_MAX;
-                let request = om::ListKeys { bucket, prefix, delimiter: "/".into(), start_after, limit, brief: false };
+                let request = om::ListKeys {
+                    bucket,
+                    prefix,
+                    delimiter: "/".into(),
+                    start_after,
+                    limit,
+                    brief: false,
+                    only_way: false,
+                };
                 let page = self.connection.client.list_keys(&self.connection.context(), request).await?;
                 for key in page.keys.iter().filter(|key| options.file && !key.key.ends_with(b"/")) {
                     children.push(self.child(&relative(&key.key), key_totals(key)?, true));

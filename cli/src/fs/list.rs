@@ -109,10 +109,15 @@ impl ListArgs {
             }
             anyhow::Ok(())
         };
+        let fs = if self.recursive { shell.fs.with_whole_listings() } else { shell.fs.clone() };
+        let mut entries = fs.entries(|| shell.context(), location);
         if !(self.by_time || self.by_size || self.reversed || apache::is_selected()) {
-            return for_each_entry(shell, location, async |entry| print(&[entry]).await).await;
+            while let Some(entry) = entries.try_next().await? {
+                print(&[entry]).await?;
+            }
+            return Ok(());
         }
-        let mut entries: Vec<FileStatus> = shell.fs.entries(|| shell.context(), location).try_collect().await?;
+        let mut entries: Vec<FileStatus> = entries.try_collect().await?;
         if self.by_time || self.by_size {
             entries.sort_by_key(|entry| Reverse(if self.by_time { self.time_of(entry) } else { entry.length }));
         }
@@ -169,13 +174,14 @@ pub fn is_unlistable(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Error>().is_some_and(|error| error.code == ErrorCode::NotSupported || is_broken_link(error))
 }
 
-/// Calls `visit` for each entry of a directory.
+/// Calls `visit` for each entry of a directory, or fails if the user may not see them all.
 pub async fn for_each_entry(
     shell: &FsShell,
     location: &ResolvedPath,
     mut visit: impl AsyncFnMut(FileStatus) -> Result<()>,
 ) -> Result<()> {
-    let mut entries = shell.fs.entries(|| shell.context(), location);
+    let fs = shell.fs.with_whole_listings();
+    let mut entries = fs.entries(|| shell.context(), location);
     while let Some(entry) = entries.try_next().await? {
         visit(entry).await?;
     }

@@ -55,7 +55,8 @@ impl Failures {
             Ok(value) => Ok(Some(value)),
             Err(error) if exit::ends_command(&error) => Err(error),
             Err(error) => {
-                exit::report("ozone", &error);
+                // The command goes on, and ends with `Self::exit_code`.
+                let _ = exit::report("ozone", &error);
                 self.has_failed = true;
                 Ok(None)
             }
@@ -153,7 +154,8 @@ async fn walk(
         return Ok(());
     }
     let is_bucket = matches!(&item.location, ResolvedPath::In(_, path) if path.is_empty());
-    let mut entries = shell.fs.entries(|| shell.context(), &item.location);
+    let fs = shell.fs.with_whole_listings();
+    let mut entries = fs.entries(|| shell.context(), &item.location);
     loop {
         let next = entries.try_next().await.map_err(anyhow::Error::from);
         if let Err(error) = &next

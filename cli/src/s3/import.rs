@@ -232,7 +232,7 @@ fn describe(mode: Mode, Finding { outcome, bucket, key, version, detail }: Findi
 }
 
 async fn show_progress(progress: &Progress, report: &Report, mode: Mode) {
-    for refresh in 1_u64.. {
+    for refresh in 1..=u64::MAX {
         tokio::time::sleep(REFRESH_INTERVAL).await;
         let summary = Summary::of(report);
         progress.set(summary.bytes);

@@ -15,7 +15,7 @@ use super::convert::ConvertArgs;
 use super::list::{Filter, Page, Pagination, print_truncation_notice};
 use super::quota::{ClearQuota, NewQuota, SetQuota};
 use super::replication::ReplicationArgs;
-use super::{delete, encryption, with_om, work_output};
+use super::{delete, encryption, grant, with_om, work_output};
 use crate::address::{self, Address};
 use crate::apache::shell::Report;
 use crate::connect::{ClusterArgs, Connection};
@@ -147,6 +147,8 @@ pub enum Command {
         recursive: delete::RecursiveArgs,
     },
     #[command(flatten)]
+    Grant(grant::Command),
+    #[command(flatten)]
     Acl(acl::Command),
 }
 
@@ -261,6 +263,7 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
+            Self::Grant(command) => command.run(cluster, output),
             Self::Acl(command) => command.run(ObjectKind::Bucket, cluster, output),
             Self::Create { bucket, layout, replication, durability, inline, user, quota, bucketkey, enforcegdpr } => {
                 if enforcegdpr == Some(true) {

@@ -11,6 +11,7 @@ mod diff_list;
 mod encryption;
 pub mod file;
 pub mod get;
+mod grant;
 mod key;
 mod key_list;
 pub mod list;

@@ -253,6 +253,7 @@ impl Bucket {
             start_after,
             limit: PAGE_SIZE as u32,
             brief: false,
+            only_way: false,
         };
         self.client.list_keys(&self.context(), request).await.map_err(generic_error)
     }

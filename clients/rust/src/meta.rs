@@ -628,6 +628,10 @@ operations! {
     change_user: ChangeUser => Empty(om::Empty);
     /// Explains why an S3 request would be allowed or denied. For the request's user and admins only.
     explain_access: ExplainAccess => AccessExplanation(om::AccessExplanation);
+    /// Grants or revokes the access of a user or group to a path.
+    change_share: ChangeShare => Shares(om::ShareList);
+    /// Returns who can reach a path, and by which rule.
+    list_holders: ListHolders => AccessList(om::AccessList);
     /// Returns whether an admin has accepted an upgrade's changes of access.
     strict_access: GetStrictAccess => StrictAccess(om::StrictAccess);
     /// Accepts an upgrade's changes of access. For admins only.

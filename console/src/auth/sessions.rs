@@ -210,7 +210,7 @@ mod tests {
     ) -> Result<String, u16> {
         let line: String = cookies.iter().map(|secrets| format!("; id={}", secrets.cookie)).collect();
         let mut headers = HeaderMap::new();
-        headers.insert(COOKIE, format!("malformed; other=é{line}").parse().unwrap());
+        headers.insert(COOKIE, format!("malformed; other=é{line}").into_bytes().try_into().unwrap());
         if let Some(secrets) = token {
             headers.insert("x-csrf-token", secrets.token.parse().unwrap());
         }

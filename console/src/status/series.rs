@@ -51,7 +51,7 @@ const SERVICES: [&str; 4] = ["s3", "fs", "om", "datanode"];
 type Values = [Option<f32>; 6];
 
 fn values(rates: &ServiceRates) -> Values {
-    let bytes = |rate: f64| Some(rate).filter(|_| rates.service != "om");
+    let bytes = |rate: f64| (rates.service != "om").then_some(rate);
     // The sum of no floats is -0.
     let requests = rates.latencies.iter().fold(0.0, |sum, rate| sum + rate);
     let p50 = quantile(&rates.latencies, 0.5);

@@ -56,7 +56,7 @@ impl Digest {
     /// Returns the little-endian encoding, which is used in reports and in the index.
     pub(crate) fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (chunk, limb) in bytes.chunks_exact_mut(8).zip(self.0) {
+        for (chunk, limb) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.0) {
             chunk.copy_from_slice(&limb.to_le_bytes());
         }
         bytes

@@ -199,7 +199,7 @@ impl Header {
             position: u64::from(u32_at(bytes, 36)?) * RECORD_ALIGN,
             block_crc: u32_at(bytes, 40)?,
             segment: u32_at(bytes, 44)?,
-            words: bytes[HEADER_BYTES..].chunks_exact(4).filter_map(|word| u32_at(word, 0)).collect(),
+            words: bytes[HEADER_BYTES..].as_chunks::<4>().0.iter().filter_map(|word| u32_at(word, 0)).collect(),
         };
         let location_matches =
             header.position == position && header.segment == segment && block.container() == container;

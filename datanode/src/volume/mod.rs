@@ -426,7 +426,7 @@ impl DiskVolume {
         // Keep the estimate current until the file system is queried again.
         let subtract = |available: u64| Some(available.saturating_sub(new.total.saturating_sub(old.total)));
         for estimate in [&self.available, &self.repack_space] {
-            let _ = estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+            let _ = estimate.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         }
     }
 

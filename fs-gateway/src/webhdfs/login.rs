@@ -151,7 +151,8 @@ fn refusal(text: &str) -> HdfsError {
 }
 
 fn header_value(text: String) -> Result<HeaderValue, Error> {
-    HeaderValue::try_from(text).map_err(|error| Error::internal(format!("failed to encode a header: {error}")))
+    HeaderValue::try_from(text.into_bytes())
+        .map_err(|error| Error::internal(format!("failed to encode a header: {error}")))
 }
 
 /// Returns the Base64 token of an `Authorization: Negotiate` header.

@@ -226,7 +226,7 @@ fn error_response(method: &Method, error: &HdfsError) -> Response {
 fn response(status: StatusCode, content_type: &'static str, location: Option<String>, body: Body) -> Response {
     let mut response = Response::builder().status(status).header(header::CONTENT_TYPE, content_type);
     if let Some(location) = location {
-        response = response.header(header::LOCATION, location);
+        response = response.header(header::LOCATION, location.into_bytes());
     }
     response.body(body).unwrap_or_else(|_| {
         // The redirect URL is not a valid header value, so the client cannot be redirected.

@@ -27,6 +27,7 @@ from suites.access_model.topics.jobs import WEBHOOK, Jobs
 from suites.access_model.topics.listings import Listings
 from suites.access_model.topics.other_names import OtherNames
 from suites.access_model.topics.replication import Replication
+from suites.access_model.topics.shares import Shares
 from suites.access_model.topics.tmp import Tmp
 from suites.access_model.topics.versions import Versions
 from suites.upgrade.stored import development
@@ -36,7 +37,7 @@ SEED = os.environ.get("OZONE_TEST_SEED", "1")
 # The scenarios of a batch share each wait for a change to take effect.
 BATCH = 5
 # The number of each topic's scenarios in a batch.
-TOPICS = {Replication: 3, Accounts: 2, Commits: 2, Jobs: 3, Listings: 2, OtherNames: 3, Tmp: 1, Versions: 4}
+TOPICS = {Replication: 3, Accounts: 2, Commits: 2, Jobs: 3, Listings: 2, OtherNames: 3, Shares: 2, Tmp: 1, Versions: 4}
 # Per scenario: random requests, one user's writes, and reads that are repeated after grants are removed.
 REQUESTS, USER_WRITES, PROBES, REMOVALS = 150, 40, 40, 12
 ENDINGS = ["revoke from tenant", "revoke key", "cancel tokens", "suspend", "delete", "suspend in tenant"]

@@ -106,6 +106,10 @@ class Hdfs:
         with self._errors(), self.client.create(f"/.reserved/volumes/s3v/{bucket}/{key}") as file:
             file.write(data)
 
+    def set_mode(self, bucket: str, key: str, mode: int) -> None:
+        with self._errors():
+            self.client.set_permission(f"/.reserved/volumes/s3v/{bucket}/{key}", mode)
+
 
 class Console:
     """A browser's session, which starts with a request to `route`."""

@@ -74,11 +74,15 @@ macro_rules! name {
 
 name!(
     /// The name of a volume, the top level of the namespace.
-    VolumeName, "volume", InvalidVolumeName
+    VolumeName,
+    "volume",
+    InvalidVolumeName
 );
 name!(
     /// The name of a bucket within a volume.
-    BucketName, "bucket", InvalidBucketName
+    BucketName,
+    "bucket",
+    InvalidBucketName
 );
 
 /// The volume that contains the buckets created through S3.

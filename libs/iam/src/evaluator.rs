@@ -10,7 +10,7 @@ use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requeste
 use crate::place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 use crate::principal::{arn_of, plain_name, short_name};
 use crate::service::{ServiceAction, ServiceRequest};
-use crate::{Acl, Action, Assumption, ConditionKey, Policy, RequestContext, Statements, acl_from_om};
+use crate::{Acl, Action, Assumption, ConditionKey, Policy, RequestContext, Share, Statements, acl_from_om};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
 const EXAMPLES_MAX: usize = 64;
@@ -50,6 +50,11 @@ impl Verdict {
             Self::Undecided | Self::Allowed => None,
         }
     }
+
+    /// Returns whether no further `Allow` could change the verdict.
+    pub fn is_forbidden(self) -> bool {
+        self < Self::Unmatched
+    }
 }
 
 /// The user who makes a request.
@@ -57,6 +62,8 @@ impl Verdict {
 pub struct Caller<'a> {
     /// The user's name, or an empty string for an anonymous request.
     pub user: &'a str,
+    /// The user's groups, and those that she has as a tenant's user.
+    pub groups: [&'a [String]; 2],
     /// The volume of the user's S3 buckets: the tenant's, or `s3v`.
     pub volume: &'a str,
     /// Whether the user is an admin of the cluster.
@@ -210,6 +217,13 @@ impl<'a> Evaluator<'a> {
         self.scope.has_versions || self.caller.session.is_some() || !self.owns_bucket()
     }
 
+    /// Returns the action that `path` needs besides `action`, because it is in a snapshot or in another user's trash.
+    pub fn action_on_past(&self, action: Action, path: &[u8]) -> Option<Action> {
+        let place = Place::parse(path, self.scope.has_directories);
+        let is_past = place.is_in_snapshot || place.trash().is_some_and(|trash| self.is_others(&trash));
+        action.on_versions().filter(|_| is_past && self.past_needs_version_actions())
+    }
+
     /// Decides `action` for all keys that can ever start with `prefix`. Returns `None` if a rule may except some of them.
     pub fn decide_prefix(&self, action: Action, prefix: &[u8], context: &dyn RequestContext) -> Option<Verdict> {
         // The last component may be the beginning of `user/` or `.Trash/`.
@@ -241,7 +255,23 @@ impl<'a> Evaluator<'a> {
         };
         let bucket = self.scope.bucket.map(|bucket| Bucket { policy: policy.as_ref(), ..bucket });
         let evaluator = Evaluator { caller, scope: Scope { bucket, ..self.scope }, observer: None };
-        evaluator.decide(action, Query { key: Some(UNNAMED), ..Query::default() }, context.protocol)
+        let verdict = evaluator.decide(action, Query { key: Some(UNNAMED), ..Query::default() }, context.protocol);
+        let at = |key: &[u8]| self.decide(action, Query { key: Some(key), ..Query::default() }, context.protocol);
+        self.shares().map(|share| at(&example_of(share))).fold(verdict, Verdict::max)
+    }
+
+    /// Returns the bucket's shares that name the caller.
+    pub fn shares(&self) -> impl Iterator<Item = &'a Share> + use<'a> {
+        let (requester, groups) = (self.requester(), self.caller.groups);
+        let is_member = move |name| groups.iter().any(|groups| groups.contains(name));
+        let all = self.scope.bucket.and_then(|bucket| bucket.policy).into_iter().flat_map(Policy::shares);
+        all.filter(move |share| if share.is_group { is_member(&share.name) } else { requester.is(&share.name) })
+    }
+
+    /// Returns a share that allows the caller `action` on a key, or on the listing of a prefix.
+    pub fn share_for(&self, action: Action, path: &[u8]) -> Option<&'a Share> {
+        let has_s3_acls = self.scope.bucket?.ownership.acls_enabled();
+        self.shares().find(|share| share.allows(action, path, has_s3_acls))
     }
 
     /// Returns the reason for refusing `action` on the SSE-KMS key or the role `name`, or `None` if it may proceed.
@@ -301,12 +331,18 @@ impl<'a> Evaluator<'a> {
         let resource = self.resource(Some(directory));
         let context = Context::new(self, context);
         let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
+        let is_inside = |share: &Share| share.path.as_bytes().starts_with(directory) && !share.covers(directory);
         self.policies().all(|policy| policy.is_uniform_below(&request, selection))
+            && (selection != Statements::All || !self.shares().any(is_inside))
     }
 
     /// Returns whether a move of the key or directory `from`, to a key that starts with `to`, may bring it under an
     /// `Allow` with which the caller can read it or change its ACL.
     pub fn may_reveal(&self, from: &[u8], to: &[u8], context: &dyn RequestContext) -> bool {
+        let reaches = |share: &Share| share.covers(to) || share.path.as_bytes().starts_with(to);
+        if self.shares().any(|share| share.read && reaches(share) && !share.covers(from)) {
+            return true;
+        }
         let resource = self.resource(Some(from));
         let to = self.resource(Some(to));
         let context = Context::new(self, context);
@@ -329,9 +365,9 @@ impl<'a> Evaluator<'a> {
     /// Returns keys below `directory` that the policies name for the caller.
     pub fn example_keys(&self, directory: &[u8], context: &dyn RequestContext) -> Vec<Vec<u8>> {
         let context = Context::new(self, context);
-        let mut keys = Vec::new();
+        let mut keys = Vec::from_iter(self.shares().filter(|share| share.is_within(directory)).map(example_of));
         // A `Deny` may happen to match the keys that one filler gives, and spare the others.
-        for filler in [b'x', b'_'] {
+        for filler in *b"x_" {
             let examples = self.policies().flat_map(|policy| policy.example_keys(self.requester(), filler, &context));
             keys.extend(examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX));
         }
@@ -380,6 +416,11 @@ impl<'a> Evaluator<'a> {
     }
 }
 
+/// Returns a key that `share` covers.
+fn example_of(share: &Share) -> Vec<u8> {
+    [share.path.as_bytes(), if share.is_folder() { b"x" } else { b"" }].concat()
+}
+
 /// Decides one query under each of its paths.
 struct Step<'a> {
     evaluator: &'a Evaluator<'a>,
@@ -415,7 +456,14 @@ impl Step<'_> {
         let verdict = match only_deny {
             _ if explicit_deny(&request, &restrictions).is_some() => Verdict::Denied(Reason::IdentityPolicy),
             true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
-            false => evaluator.verdict(&request, &rules),
+            false => match evaluator.verdict(&request, &rules) {
+                Verdict::Unmatched | Verdict::Undecided
+                    if evaluator.share_for(action, path.unwrap_or_default()).is_some() =>
+                {
+                    Verdict::Allowed
+                }
+                verdict => verdict,
+            },
         };
         if let Some(observe) = observer {
             observe(&request, &rules, verdict);
@@ -485,6 +533,7 @@ mod tests {
     fn caller(user: &'static str, volume: &'static str) -> Caller<'static> {
         Caller {
             user,
+            groups: [&[]; 2],
             volume,
             is_admin: false,
             is_tenant_admin: false,

@@ -41,6 +41,7 @@ mod service;
 #[cfg(test)]
 mod service_test;
 pub mod session;
+mod share;
 mod stored;
 
 pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
@@ -60,4 +61,5 @@ pub use place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, intersection};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use service::ServiceAction;
+pub use share::{Share, way, with_shares};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy, stored_session_policy};

@@ -9,6 +9,7 @@ use crate::glob::{Case, Pattern, Syntax, matches};
 use crate::principal::{Principals, is_role_arn, plain_user};
 use crate::review::{Finding, Review};
 use crate::service::{self, Restriction, Selection, ServiceAction, ServiceRequest};
+use crate::share::Share;
 
 /// LIMIT: Maximum size of a policy document in bytes. S3 allows 20 KB.
 pub const POLICY_LENGTH_MAX: usize = 20 << 10;
@@ -20,7 +21,7 @@ pub fn intersection(one: &str, other: &str) -> String {
     format!("{INTERSECTION}{},{}]}}", without_mark(one), without_mark(other))
 }
 
-fn without_mark(text: &str) -> &str {
+pub(crate) fn without_mark(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
 }
 
@@ -59,6 +60,8 @@ struct Statement {
     findings: Vec<Finding>,
     /// Whether release 0.3.0 fails to parse the statement.
     is_new_form: bool,
+    /// If set, the other fields match nothing.
+    share: Option<Share>,
 }
 
 /// The result of evaluating one policy for a request.
@@ -196,7 +199,27 @@ impl Policy {
 
     /// Returns whether the policy has a form that release 0.3.0 cannot parse, and takes for a `Deny` of everything.
     pub fn is_new_form(&self) -> bool {
-        self.second.is_some() || self.statements.iter().any(|statement| statement.is_new_form)
+        self.second.is_some() || self.is_refused_by_aws() || self.shares().next().is_some()
+    }
+
+    /// Returns whether an `Allow` has an unknown name, or a statement has a form of MinIO's.
+    pub fn is_refused_by_aws(&self) -> bool {
+        self.statements.iter().any(|statement| statement.is_new_form)
+    }
+
+    /// Returns the statements that `ozone sh bucket grant` has added.
+    pub fn shares(&self) -> impl Iterator<Item = &Share> {
+        self.statements.iter().filter_map(|statement| statement.share.as_ref())
+    }
+
+    /// Returns the position of a share among the statements.
+    pub fn index_of(&self, share: &Share) -> Option<usize> {
+        self.statements.iter().position(|statement| statement.share.as_ref() == Some(share))
+    }
+
+    /// Returns the users that the other statements name as principals.
+    pub fn named_users(&self) -> impl Iterator<Item = &String> {
+        self.statements.iter().flat_map(|statement| &statement.principals).flat_map(|principals| &principals.users)
     }
 
     /// Returns whether the policy can deny `action` to anybody.
@@ -332,7 +355,7 @@ impl Policy {
     }
 }
 
-fn from_json<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, PolicyError> {
+pub(crate) fn from_json<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, PolicyError> {
     serde_json::from_str(without_mark(text)).map_err(|error| PolicyError::new(format!("invalid policy: {error}")))
 }
 
@@ -389,7 +412,15 @@ impl Statement {
             restrictions: Vec::new(),
             findings: Vec::new(),
             is_new_form: false,
+            share: None,
         };
+        if let Some(bucket) = bucket.filter(|_| Share::is_form_of(&source)) {
+            return Ok(Self {
+                share: Some(Share::parse(source, bucket)?),
+                principals: Some(Principals::default()),
+                ..statement
+            });
+        }
         match (bucket, source.principal, source.not_principal) {
             (None, None, None) => {}
             (None, ..) => return Err(PolicyError::new("an identity policy must not contain a Principal")),

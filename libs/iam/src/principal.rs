@@ -128,7 +128,7 @@ fn user_from_arn(arn: &str) -> Result<Option<String>, PolicyError> {
         }
         _ => return Err(malformed()),
     };
-    Ok(Some(user).filter(|_| service == "iam"))
+    Ok((service == "iam").then_some(user))
 }
 
 #[cfg(test)]

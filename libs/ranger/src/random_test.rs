@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ozone_ranger::{Access, Documents, Engine, Kind, Request, Resource};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 const USERS: &[&str] = &["alice", "bob", "carol"];

@@ -97,7 +97,7 @@ pub(crate) fn audit_refusal(record: &Record<'_>, source: Source<'_>) {
     static BUDGET: LazyLock<Mutex<AuditBudget>> = LazyLock::new(Mutex::default);
     let reason = match record.outcome {
         Outcome::Failure(error) => format!("{} {} {}", record.role, record.resource, error.message),
-        Outcome::Success => String::new(),
+        Outcome::Success | Outcome::AllowedBy(_) => String::new(),
     };
     let Some(omitted) = BUDGET.lock().admit(source.client, &reason, Instant::now()) else { return };
     if omitted > 0 {

@@ -445,7 +445,8 @@ impl Network {
 
 /// The error omits the text, which may be a secret.
 pub(crate) fn value(text: &str) -> Result<HeaderValue> {
-    HeaderValue::from_str(text).map_err(|_| Error::invalid("a key, token or ID contains a control character"))
+    HeaderValue::from_bytes(text.as_bytes())
+        .map_err(|_| Error::invalid("a key, token or ID contains a control character"))
 }
 
 pub(crate) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

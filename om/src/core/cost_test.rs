@@ -181,7 +181,8 @@ fn listings_of_keys_cost_as_much_as_their_entries() {
                 test.append(&item(number), 1);
             }
             read_pages(test, size, |view, address, after: Bytes| {
-                let page = entries::list(view, address, None, (&after, LIMIT), Some(&|_| Ok(true)))?.list;
+                let page =
+                    entries::list(view, address, None, stat::Selection::page(&after, LIMIT), Some(&|_| Ok(true)))?.list;
                 Ok((page.entries.len(), page.entries.last().filter(|_| page.truncated).map(|last| last.name.clone())))
             });
         }),

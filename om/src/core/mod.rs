@@ -281,6 +281,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
             caller.policy_allows |= tx.caller.policy_allows;
             setting::put(tx, &address, &caller, kind, document)
         }
+        Command::ChangeShare { address, change } => buckets::share::change(tx, &address, change),
         Command::AcquireGrant(acquire) => grant::acquire(tx, acquire),
         Command::RenewGrant { holder, grant, ttl_ms } => grant::renew(tx, holder, grant, ttl_ms),
         Command::ReleaseGrant { holder, grant } => grant::release(tx, holder, grant),

@@ -109,7 +109,7 @@ pub(crate) fn admit_command(layout: u32, command: &Command) -> Result<(), Error>
         Command::Checkpoint { .. } | Command::AcceptRollback { .. } | Command::ReleaseRestore => Ok(()),
         _ if layout < LAYOUT && stores_new_policy_form(command) => {
             check_layout(layout)?;
-            require_finalized(layout, "a policy with an unknown name, or with a form of MinIO's,")
+            require_finalized(layout, "a grant, or a policy with an unknown name or a form of MinIO's,")
         }
         _ => check_layout(layout),
     }
@@ -131,6 +131,7 @@ fn stores_new_policy_form(command: &Command) -> bool {
             Policy::parse_identity_policy(document).is_ok_and(|policy| policy.is_new_form())
         }
         Command::PutSetting { address, kind, document: Some(document), .. } => of_bucket(address, *kind, document),
+        Command::ChangeShare { .. } => true,
         Command::CreateBucket(new) => new.settings.iter().any(|(kind, it)| of_bucket(&new.address, *kind, it)),
         _ => false,
     }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ozone_common::telemetry::Protocol;
 use ozone_proto::om::v1::Author;
 use ozone_rpc::session::{IncomingCall, PeerCredential};
 
@@ -93,6 +94,8 @@ impl Caller {
                     is_other_site: identity.is_other_site,
                     cleans_table: identity.cleans_table,
                     origin: identity.origin.clone(),
+                    uses_hadoop: matches!(identity.protocol, Protocol::Hdfs | Protocol::WebHdfs),
+                    rule_note: identity.rule_note.clone(),
                     ..caller
                 }
             }

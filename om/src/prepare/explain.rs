@@ -12,13 +12,18 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{AccessRequest, Action, Decision, Explanation, PolicySource, Reason, Rules, Verdict, statement_text};
+use ozone_encryption::SSE_KMS;
+use ozone_iam::{
+    AccessRequest, Action, Decision, Explanation, MatchedStatement, PolicySource, Reason, Rules, ServiceAction,
+    Verdict, statement_text,
+};
 use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
 
 use crate::core::access::policy::{BucketRulesCache, Evaluator, Needs, Scope, Target};
 use crate::core::access::{self, Caller, Extent, Question, RequiredAccess, Rule, Subject};
+use crate::core::identity::acl::find_row;
 use crate::core::identity::policy;
-use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
+use crate::core::{CoreError, NamespaceView, Settings, encryption, find_bucket};
 use crate::prepare::{convert, operations};
 use crate::tables::bucket::BucketRow;
 use crate::tables::identity::{self, IdentityKind};
@@ -34,12 +39,15 @@ pub(crate) struct Probe<'a> {
     /// The requester as native ACLs and modes see it.
     pub caller: Caller,
     pub action: Action,
-    /// The bucket's name in the requester's S3 volume.
+    /// The volume and the name of the bucket.
+    pub volume: &'a str,
     pub bucket: &'a str,
     /// The key, or the prefix of a listing.
     pub key: Bytes,
     /// Whether the reader may learn everything. Otherwise the reader is the requester.
     pub is_for_admin: bool,
+    /// Whether a missing key counts as one without permissions of its own.
+    pub assumes_key: bool,
 }
 
 /// The result of S3's rules for one action.
@@ -50,6 +58,8 @@ struct Evaluation {
     misses_key: bool,
     /// Whether the object's owner, ACL or tags affect the result.
     depends_on_object: bool,
+    /// Whether only a share allows the action.
+    by_share: bool,
 }
 
 /// The rule that decided a request.
@@ -89,13 +99,17 @@ impl Probe<'_> {
         let listing = || self.evaluate(Action::ListBucket, Target::Listing(self.key.clone(), Bytes::new()));
         // Only a user who may list the bucket learns that a key does not exist.
         if evaluation.misses_key
+            && !self.assumes_key
             && outcome.allowed
             && evaluation.verdict == Verdict::Allowed
             && !self.conclude(&listing()?, bucket.as_ref(), &op, &required)?.allowed
         {
             outcome = Outcome::new(false, AccessRule::MissingKey);
         }
-        let volume = self.subject.principal.volume().to_owned();
+        if let Some(bucket) = bucket.as_ref().filter(|_| outcome.allowed) {
+            outcome = self.key_refusal(bucket)?.unwrap_or(outcome);
+        }
+        let volume = self.volume.to_owned();
         let mut response =
             om::AccessExplanation { volume, groups: self.subject.principal.groups.clone(), ..Default::default() };
         if !self.is_for_admin
@@ -109,7 +123,42 @@ impl Probe<'_> {
         response.missing_key = evaluation.misses_key && (self.is_for_admin || outcome.allowed);
         response.statements = self.statements(&evaluation.explanation, bucket.as_ref(), &outcome)?;
         let Outcome { allowed, rule, detail } = outcome;
-        Ok(om::AccessExplanation { allowed, rule: rule.into(), detail, ..response })
+        let by_share = evaluation.by_share && allowed && rule == AccessRule::BucketPolicy;
+        Ok(om::AccessExplanation { allowed, rule: rule.into(), detail, by_share, ..response })
+    }
+
+    /// Returns keys below the probe's that the policies name for the requester.
+    pub fn example_keys(&self) -> Result<Vec<Vec<u8>>, CoreError> {
+        let needs = Needs::new(self.scope()?);
+        let evaluator = Evaluator::new(self.view, 0, &self.subject, &needs, self.buckets)?;
+        Ok(evaluator.map(|evaluator| evaluator.example_keys(&self.key)).unwrap_or_default())
+    }
+
+    /// Returns the refusal of the SSE-KMS key that a read or write needs, if a policy denies it.
+    fn key_refusal(&self, bucket: &BucketRow) -> Result<Option<Outcome>, CoreError> {
+        let default = || encryption::default_kms_key(self.view, bucket);
+        let (action, key) = match self.action {
+            Action::PutObject => (ServiceAction::GenerateDataKey, default()?),
+            Action::GetObject => match find_row(self.view, bucket, &convert::key(self.key.clone())?, None)? {
+                Some(row) => {
+                    (ServiceAction::Decrypt, row.encryption().filter(|it| it.kind == SSE_KMS).map(|it| it.key.clone()))
+                }
+                None => (ServiceAction::Decrypt, default()?.filter(|_| self.assumes_key)),
+            },
+            _ => return Ok(None),
+        };
+        let (Some(key), needs) = (key, Needs::new(self.scope()?)) else { return Ok(None) };
+        let evaluator = Evaluator::new(self.view, 0, &self.subject, &needs, self.buckets)?;
+        Ok(evaluator.and_then(|evaluator| evaluator.key_refusal(action, &key)).map(|reason| {
+            let rule = if self.caller.user.is_empty() {
+                AccessRule::DefaultDeny
+            } else if Verdict::Denied(Reason::BucketPolicy).refusal() == Some(reason) {
+                AccessRule::BucketPolicy
+            } else {
+                AccessRule::IdentityPolicy
+            };
+            Outcome { allowed: false, rule, detail: format!("{action} with the key `{key}` is refused: {reason}") }
+        }))
     }
 
     /// Returns whether the requester may read the bucket's policy, or the request concerns no existing bucket.
@@ -122,11 +171,11 @@ impl Probe<'_> {
     }
 
     fn address(&self) -> Option<om::BucketAddress> {
-        Some(om::BucketAddress { volume: self.subject.principal.volume().to_owned(), bucket: self.bucket.to_owned() })
+        Some(om::BucketAddress { volume: self.volume.to_owned(), bucket: self.bucket.to_owned() })
     }
 
     fn scope(&self) -> Result<Scope, Error> {
-        let volume = self.subject.principal.volume().to_owned();
+        let volume = self.volume.to_owned();
         Ok(match self.action {
             Action::ListAllMyBuckets => Scope::Volume(volume, String::new()),
             Action::CreateBucket => Scope::Volume(volume, self.bucket.to_owned()),
@@ -151,7 +200,7 @@ impl Probe<'_> {
         let object = || convert::key(self.key.clone()).map(|key| Target::Key(key.to_shared(), String::new()));
         Ok(match self.action {
             A::ListAllMyBuckets => {
-                let volume = self.subject.principal.volume().to_owned();
+                let volume = self.volume.to_owned();
                 (Op::ListBuckets(om::ListBuckets { volume, ..Default::default() }), Target::Bucket)
             }
             A::CreateBucket => {
@@ -206,12 +255,18 @@ impl Probe<'_> {
             is_blocked: false,
             statements: Vec::new(),
         };
-        let explanation = deciding.map_or_else(unevaluated, |(_, explanation)| explanation);
+        let mut explanation = deciding.map_or_else(unevaluated, |(_, explanation)| explanation);
+        let by_share = verdict == Verdict::Allowed && !explanation.decision.is_allowed();
+        if by_share {
+            (explanation.decision, explanation.is_blocked) = (Decision::Allowed(Reason::BucketPolicy), false);
+            let statement = |index| MatchedStatement { source: PolicySource::Bucket, index, is_deny: false };
+            explanation.statements.extend(evaluator.share_index(action, &self.key).map(statement));
+        }
         let depends_on_object = evaluator.depends_on_object(action);
         let looks_up =
             depends_on_object || matches!(action, Action::GetObject | Action::GetObjectTagging | Action::GetObjectAcl);
         let misses_key = looks_up && !evaluator.contains(&self.key)?;
-        Ok(Evaluation { verdict, explanation, misses_key, depends_on_object })
+        Ok(Evaluation { verdict, explanation, misses_key, depends_on_object, by_share })
     }
 
     /// Returns the outcome of `op`, given the result of S3's rules.

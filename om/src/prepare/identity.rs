@@ -96,6 +96,8 @@ pub struct Identity {
     pub is_encrypted: bool,
     /// The origin of the call.
     pub origin: Origin,
+    /// The rule that has allowed the call, if that is audited.
+    pub rule_note: crate::core::access::RuleNote,
 }
 
 impl Identity {
@@ -159,6 +161,7 @@ impl Identity {
                 _ => Protocol::Native,
             },
             is_encrypted: client.encrypted,
+            rule_note: Default::default(),
             origin: Origin {
                 address: client.address.parse().ok().or(peer.address),
                 request_id: call.request_id.clone(),

@@ -156,7 +156,7 @@ const ALLOWED: &[(&str, &str)] = &[
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys \
          CheckReplication ListEntries StartConversion CancelConversion ConcatFiles SetStorage GetSnapshotSchedule \
-         SetSnapshotSchedule StartRestore PlanRestore GetRestore ListRestores CancelRestore",
+         SetSnapshotSchedule StartRestore PlanRestore GetRestore ListRestores CancelRestore ChangeShare ListHolders",
     ),
     ("nuorcisptSAFNKJCWwX", "Status RollbackStatus GetShardMap"),
     ("rcstKJWwX", "GetSpace GetWorkSummary GetSiteStatus GetStrictAccess"),

@@ -12,9 +12,10 @@ use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::read_check::CallerRights;
 use super::read_placement::run_blocking;
-use super::{Context, FileService, reply};
+use super::{Context, FileService, reply, way};
 use crate::blocks::location_cache::Location;
 use crate::core::directories::entries::{self, Entries};
+use crate::core::directories::stat::Selection;
 use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -59,22 +60,23 @@ fn add_locations(Entries { mut list, blocks }: Entries, locations: &Locations) -
 
 impl<L: Log> FileService<L> {
     pub(super) async fn list_entries(&self, context: &Context<'_>, request: om::ListEntries) -> Result<Bytes, Error> {
-        let om::ListEntries { bucket, path, start_after, limit, with_blocks } = request;
-        let address = convert::address(bucket.clone())?;
-        let path = convert::path(path)?;
+        let om::ListEntries { bucket, path, start_after, limit, with_blocks, whole } = request;
+        let listed = (convert::address(bucket.clone())?, way::prefix_of(&path));
+        let (address, path) = (listed.0.clone(), convert::path(path)?);
+        let rights = if with_blocks { Some(Arc::new(self.access.caller_rights(context).await?)) } else { None };
+        let list = move |view: &NamespaceView<'_>, only: Option<&[Bytes]>| {
+            let selection = Selection { only, ..Selection::page(&start_after, limit) };
+            let Some(rights) = &rights else { return entries::list(view, &address, path.as_ref(), selection, None) };
+            let may_read = |key: &KeyName| may_look_up(view, rights, bucket.as_ref(), key);
+            entries::list(view, &address, path.as_ref(), selection, Some(&may_read))
+        };
         // Encoding a page takes too long for the task that serves all calls of the session.
         if !with_blocks {
-            let page = self.access.read_blocking_checked(context, move |view, _| {
-                Ok(reply(Op::Entries(entries::list(view, &address, path.as_ref(), (&start_after, limit), None)?.list)))
-            });
-            return page.await;
+            let encoded =
+                move |view: &NamespaceView<'_>, only: Option<&[Bytes]>| Ok(reply(Op::Entries(list(view, only)?.list)));
+            return self.access.list_or_way(context, (!whole).then_some(listed), encoded).await;
         }
-        let rights = self.access.caller_rights(context).await?;
-        let page = self.access.read_blocking_checked(context, move |view, _| {
-            let may_read = |key: &KeyName| may_look_up(view, &rights, bucket.as_ref(), key);
-            entries::list(view, &address, path.as_ref(), (&start_after, limit), Some(&may_read))
-        });
-        let page = page.await?;
+        let page = self.access.list_or_way(context, (!whole).then_some(listed), list).await?;
         let locations = Box::pin(self.locate_containers(&page.blocks)).await;
         run_blocking(move || reply(Op::Entries(add_locations(page, &locations)))).await
     }

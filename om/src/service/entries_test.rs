@@ -38,7 +38,7 @@ async fn run(fixture: &ServiceFixture, user: &str, op: Op) -> Result<Reply, Erro
 
 async fn list(fixture: &ServiceFixture, user: &str, path: &str, after: &str) -> Result<om::EntryList, Error> {
     let (path, start_after) = (path.to_owned().into(), after.to_owned().into());
-    let request = om::ListEntries { bucket: address(), path, start_after, limit: 0, with_blocks: true };
+    let request = om::ListEntries { bucket: address(), path, start_after, limit: 0, with_blocks: true, whole: false };
     let Reply::Entries(page) = run(fixture, user, Op::ListEntries(request.clone())).await? else { panic!() };
     let mut expected = om::EntryList { datanodes: Vec::new(), ..page.clone() };
     expected.entries.iter_mut().for_each(|entry| entry.blocks.clear());

@@ -210,6 +210,12 @@ pub(super) fn samples() -> Vec<Op> {
         Op::ListIdentities(om::ListIdentities { prefix: "al".into(), limit: 10, ..Default::default() }),
         Op::ListUsers(om::ListUsers { prefix: "al".into(), limit: 10, ..Default::default() }),
         Op::GetUser(om::GetUser { user: user.clone() }),
+        Op::ChangeShare(om::ChangeShare {
+            bucket: address(),
+            share: Some(om::Share { name: "bob".into(), path: "a/b".into(), read: true, ..Default::default() }),
+            revoke: false,
+        }),
+        Op::ListHolders(om::ListHolders { bucket: address(), path: "a/b".into(), ..Default::default() }),
         Op::ExplainAccess(om::ExplainAccess {
             user: user.clone(),
             action: "s3:GetObject".into(),

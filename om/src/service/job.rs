@@ -12,7 +12,6 @@ use ozone_encryption::SSE_KMS;
 use ozone_iam::{Action, ServiceAction};
 use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, Author, SettingKind, om_request::Op};
-use prost::Message;
 
 use super::read_check::CallerRights;
 use super::{AccessService, Context, reply};
@@ -79,12 +78,8 @@ fn check_sent(view: &NamespaceView<'_>, rights: &CallerRights, lookup: &om::Look
 fn check_log_key(view: &NamespaceView<'_>, rights: &CallerRights, job: &Job) -> Result<(), CoreError> {
     let Rules::Logging(logging) = &job.rules else { return Ok(()) };
     let target = convert::address(Some(om::BucketAddress { bucket: logging.bucket.clone(), ..job.address.to_wire() }))?;
-    let default = encryption::bucket_default(view, &find_bucket(view, &target)?)?;
-    // No log is written with a malformed default.
-    let default = default.and_then(|document| om::DefaultEncryption::decode(document).ok());
-    let Some(default) = default.filter(|default| default.algorithm == "aws:kms") else { return Ok(()) };
-    let key = if default.key.is_empty() { ozone_kms::DEFAULT_KEY } else { &default.key };
-    rights.check_key(view, Scope::Bucket(target), ServiceAction::GenerateDataKey, key)
+    let Some(key) = encryption::default_kms_key(view, &find_bucket(view, &target)?)? else { return Ok(()) };
+    rights.check_key(view, Scope::Bucket(target), ServiceAction::GenerateDataKey, &key)
 }
 
 /// Checks that the target of an access log exists and has its source's owner, as the gateways require for any author.

@@ -217,14 +217,26 @@ impl<L: Log> KeyService<L> {
     pub(super) async fn list_keys(&self, context: &Context<'_>, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         let is_anonymous = context.identity.is_anonymous();
-        // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
-        self.access
-            .read_blocking_checked(context, move |view, allowed| {
+        let listed = if request.only_way {
+            let text = format!("user `{}` may not list that part of `{address}`", context.identity.user);
+            Err(Error::new(ErrorCode::PermissionDenied, text))
+        } else {
+            let (address, request) = (address.clone(), request.clone());
+            // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
+            let read = self.access.read_blocking_checked(context, move |view, allowed| {
                 let page =
                     allowed.list(view, is_anonymous, &request.prefix, |view| list::keys(view, &address, &request))?;
                 Ok(reply(Op::Keys(page)))
-            })
-            .await
+            });
+            read.await
+        };
+        if listed.is_ok() || request.delimiter != "/" {
+            return listed;
+        }
+        let from = (address.clone(), request.prefix.clone());
+        let list =
+            move |view: &NamespaceView<'_>, way| Ok(reply(Op::Keys(super::way::keys(view, &address, &request, way)?)));
+        Box::pin(self.access.or_way(listed, context, from, list)).await
     }
 
     pub(super) async fn list_versions(&self, context: &Context<'_>, request: om::ListVersions) -> Result<Bytes, Error> {

@@ -81,6 +81,9 @@ mod secret;
 mod service_test;
 mod session_order;
 mod setting;
+mod share;
+#[cfg(test)]
+mod share_test;
 mod shared;
 mod site;
 pub(crate) mod site_probe;
@@ -111,6 +114,7 @@ mod user;
 mod user_state_test;
 #[cfg(test)]
 mod volume_acl_test;
+mod way;
 #[cfg(test)]
 mod withheld_test;
 mod work;
@@ -204,8 +208,11 @@ impl<L: Log> Om<L> {
         let (action, resource) = operations::classify(&op);
         let mut span = Span::child("om", &call.request_id);
         span.set_operation(action.name());
-        let identity =
+        let mut identity =
             self.shared.config.with_admins(|admins| Identity::from_call(&call, request.judged, request.origin, admins));
+        if action.changes() || self.shared.config.audit_reads {
+            identity.rule_note = crate::core::access::RuleNote::kept();
+        }
         let wrapped = operations::wrapped_action(&op);
         let audit = AuditGuard {
             service: &self.access,
@@ -222,7 +229,7 @@ impl<L: Log> Om<L> {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
-        audit.finish(Outcome::from(&result));
+        audit.finish(result.as_ref().map_or_else(Outcome::Failure, |_| Outcome::AllowedBy(identity.rule_note.get())));
         span.finish(result.as_ref().err().map(|error| error.code.name()));
         if let Some(op) = self.shared.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
@@ -395,6 +402,8 @@ impl<L: Log> Om<L> {
             Op::ListUsers(request) => self.users.list_users(request).boxed(),
             Op::GetUser(request) => self.users.get_user(context, request).boxed(),
             Op::ExplainAccess(request) => self.users.explain_access(context, request).boxed(),
+            Op::ChangeShare(request) => self.access.change_share(context, request).boxed(),
+            Op::ListHolders(request) => self.access.list_holders(context, request).boxed(),
             Op::DescribeUser(request) => self.access.describe_user(request).boxed(),
             Op::Checkpoint(request) => self.admin.checkpoint(request).boxed(),
             Op::PinBlocks(request) => self.admin.pin_blocks(context, request).boxed(),

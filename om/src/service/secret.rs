@@ -165,6 +165,7 @@ impl<L: Log> UserService<L> {
         secret.strict_access = crate::migrate::joins_names(&view).map_err(store_error)?;
         secret.lists_all_buckets = secret.admin && crate::migrate::is_accepted(&view).map_err(store_error)?;
         secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
+        secret.groups = [groups, row.memberships.clone()].concat();
         if is_federated_name(&secret.user) {
             // Such a user is always restricted, and a gateway lets her log in if she has any policy.
             secret.policies.retain(|document| document != policy::EMPTY_POLICY);

@@ -125,16 +125,23 @@ impl<L: Log> FileService<L> {
     }
 
     pub(super) async fn list_status(&self, context: &Context<'_>, request: om::ListStatus) -> Result<Bytes, Error> {
-        let address = convert::address(request.bucket)?;
-        let path = convert::path(request.path)?;
-        let after = request.start_after;
-        let limit = request.limit;
+        let om::ListStatus { bucket, path, start_after, limit } = request;
+        let listed = (convert::address(bucket)?, super::way::prefix_of(&path));
+        let (address, path) = (listed.0.clone(), convert::path(path)?);
         // Encoding a page takes too long for the task that serves all calls of the session.
-        self.access
-            .read_blocking_checked(context, move |view, _| {
-                Ok(reply(Op::Keys(stat::list(view, &address, path.as_ref(), &after, limit)?)))
-            })
-            .await
+        let list = move |view: &NamespaceView<'_>, only: Option<&[Bytes]>| {
+            let page = match only {
+                None => stat::list(view, &address, path.as_ref(), &start_after, limit),
+                only => stat::list_selected(
+                    view,
+                    &address,
+                    path.as_ref(),
+                    stat::Selection { after: &start_after, limit, only },
+                ),
+            };
+            Ok(reply(Op::Keys(page?)))
+        };
+        self.access.list_or_way(context, Some(listed), list).await
     }
 
     pub(super) async fn content_summary(

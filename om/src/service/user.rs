@@ -136,9 +136,11 @@ impl<L: Log> UserService<L> {
                 subject: Subject { is_admin, address, is_encrypted, ..subject.clone() },
                 caller: Caller { member: subject.member(), ..rights.caller.clone() },
                 action,
+                volume: subject.principal.volume(),
                 bucket: &bucket,
                 key: key.clone(),
                 is_for_admin,
+                assumes_key: false,
             };
             let shows_bucket_policy = is_for_admin || probe(own_address, is_own_encrypted).may_read_bucket_policy()?;
             // Trying addresses would reveal the networks that the policy names.

@@ -42,6 +42,11 @@ pub struct PrefixRow {
 }
 
 impl AclRow {
+    /// Returns whether the entry is for a group.
+    pub const fn is_group(&self) -> bool {
+        self.kind == 1
+    }
+
     /// Returns whether the entry is for `world` or `anonymous`.
     pub const fn is_public(&self) -> bool {
         self.kind >= 2
@@ -60,7 +65,12 @@ impl AclRow {
             2 => !user.is_empty(),
             _ => true,
         };
-        matches_subject && !self.default && Rights::from_bits(self.rights).has(right)
+        matches_subject && self.gives(right)
+    }
+
+    /// Returns whether this entry grants `right` to its subject.
+    pub fn gives(&self, right: Right) -> bool {
+        !self.default && Rights::from_bits(self.rights).has(right)
     }
 }
 

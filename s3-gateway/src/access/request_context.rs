@@ -24,6 +24,8 @@ pub(crate) struct Extras {
     pub new_bucket: Option<Box<NewBucket>>,
     /// The `ETag` of the entry of DeleteObjects that is being authorized.
     pub entry_etag: Option<String>,
+    /// Whether a listing may show only the way to the user's shares.
+    pub lists_only_way: bool,
     /// Whether the request is for a page of a website.
     pub is_website: bool,
     /// Whether the request is an authorized write of another site, or one of its reads.

@@ -11,6 +11,8 @@ use ozone_iam::Policy;
 pub(crate) struct Account {
     /// The user's name in the OM. Empty for the anonymous user.
     pub user: Arc<str>,
+    /// The user's groups.
+    pub groups: Vec<String>,
     /// Whether the user is a cluster admin.
     pub is_admin: bool,
     /// The volume of the user's buckets: their tenant's volume, or the default S3 volume.
@@ -37,6 +39,7 @@ impl Account {
     pub fn new(user: &str, is_admin: bool) -> Self {
         Self {
             user: user.into(),
+            groups: Vec::new(),
             is_admin,
             volume: S3_VOLUME.into(),
             is_tenant_admin: false,
@@ -78,6 +81,7 @@ impl Account {
         let is_tenant_admin = matches!(response.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin);
         if let Some(previous) = previous
             && previous.documents == response.policies
+            && previous.groups == response.groups
             && previous.joins_names == response.strict_access
             && previous.lists_all_buckets == response.lists_all_buckets
             && (&*previous.user, previous.is_admin, &*previous.volume, previous.is_tenant_admin)
@@ -90,6 +94,7 @@ impl Account {
         let has_default_permissions = response.policies.is_empty() && !ozone_iam::is_federated_name(&response.user);
         Arc::new(Self {
             user: response.user.as_str().into(),
+            groups: response.groups.clone(),
             is_admin: response.admin,
             volume: volume.into(),
             is_tenant_admin,

@@ -150,7 +150,7 @@ pub(crate) fn request_default(headers: &mut HeaderMap, default: &om::DefaultEncr
     if requested_encryption(headers)?.is_none() {
         for (name, text) in [(ALGORITHM, &default.algorithm), (KMS_KEY, &default.key)] {
             headers.extend(
-                HeaderValue::from_str(text)
+                HeaderValue::from_bytes(text.as_bytes())
                     .ok()
                     .filter(|it| !it.is_empty())
                     .map(|it| (HeaderName::from_static(name), it)),
@@ -216,7 +216,7 @@ pub(crate) fn customer_key_for_source(headers: &HeaderMap) -> S3Result<Option<Cu
 pub(crate) fn put_encryption_headers(out: &mut HeaderMap, encryption: Option<&om::Encryption>) {
     let Some(encryption) = encryption else { return };
     let mut put = |name: &'static str, text: &str| {
-        if let Some(value) = HeaderValue::from_str(text).ok().filter(|value| !value.is_empty()) {
+        if let Some(value) = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|value| !value.is_empty()) {
             out.insert(name, value);
         }
     };
@@ -240,7 +240,7 @@ pub(crate) fn put_encryption_headers(out: &mut HeaderMap, encryption: Option<&om
 /// Like [`put_encryption_headers`], for the request that chose the encryption. Its response also has the context.
 pub(crate) fn put_new_encryption_headers(out: &mut HeaderMap, encryption: Option<&om::Encryption>) {
     put_encryption_headers(out, encryption);
-    let context = encryption.and_then(|encryption| HeaderValue::from_str(&encryption.context).ok());
+    let context = encryption.and_then(|encryption| HeaderValue::from_bytes(encryption.context.as_bytes()).ok());
     if let Some(context) = context.filter(|context| !context.is_empty()) {
         out.insert(CONTEXT, context);
     }

@@ -138,7 +138,7 @@ impl<B: Backend> ObjectService<B> {
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let length = info.length + stored.length;
         let tags = meta.tags.clone();
-        meta.checksum = Some(stored.digests.checksum.to_om()).filter(|_| !found.is_inline);
+        meta.checksum = (!found.is_inline).then_some(stored.digests.checksum.to_om());
         meta.etag_md5 = Bytes::new();
         meta.etag_parts = 0;
         let checksum = stored.client_checksum.unwrap_or(stored.digests.checksum).to_om();

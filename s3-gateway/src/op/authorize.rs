@@ -95,7 +95,14 @@ fn admit(request: &Request, bucket: &Bucket, action: Action, verdict: Verdict) -
         _ if depends_on_object(request, bucket, action) => {
             Err(refusal(request, action, "no rule allows it, or a policy denies it"))
         }
-        _ => Err(refused_by(request, action, verdict)),
+        _ => {
+            let path = request.key().map_or(request.query.bytes("prefix").unwrap_or_default(), |key| key.as_bytes());
+            let Some(other) = evaluator(request, Some(bucket), action).action_on_past(action, path) else {
+                return Err(refused_by(request, action, verdict));
+            };
+            let reason = verdict.refusal().unwrap_or("no rule allows it");
+            Err(refusal(request, action, &format!("{reason}; deleted data also needs {other}")))
+        }
     }
 }
 
@@ -110,6 +117,7 @@ pub(super) fn evaluator<'a>(request: &'a Request, bucket: Option<&'a Bucket>, ac
     let joins_names = account.joins_names && volume != S3_VOLUME;
     let caller = Caller {
         user: &account.user,
+        groups: [&account.groups, &[]],
         volume,
         is_admin: account.is_admin,
         is_tenant_admin: account.is_tenant_admin,
@@ -188,6 +196,12 @@ impl<B: Backend> AccessService<B> {
             Verdict::Undecided | Verdict::Unmatched if is_writers => Verdict::Allowed,
             verdict => verdict,
         }
+    }
+
+    /// Returns whether a policy forbids `action` on the request's key or prefix, so that no `Allow` could permit it.
+    pub(super) fn is_forbidden(&self, request: &Request, bucket: &Bucket, action: Action) -> bool {
+        let key = request.key().ok().map(|key| key.as_bytes());
+        self.evaluate(request, Some(bucket), action, Subject { key, ..Subject::default() }).is_forbidden()
     }
 
     /// Authorizes `action` on the SSE-KMS key `key`. Without `bucket`, only the user's own policies apply.
@@ -567,7 +581,13 @@ impl<B: Backend> AccessService<B> {
         }
         request.admission = match &request.target {
             Target::Object(..) => self.authorize_object_request(request, &bucket, action).await?,
-            _ => self.authorize_action(request, &bucket, action, Subject::default())?,
+            _ => match self.authorize_action(request, &bucket, action, Subject::default()) {
+                // The OM falls back to the way for a listing, but decides on the bucket itself without policies.
+                Ok(Admission::ByNativeAcls) if request.op == Op::HeadBucket => {
+                    self.admit_way(request, &bucket).unwrap_or(Admission::ByNativeAcls)
+                }
+                decided => decided.or_else(|refusal| self.admit_way(request, &bucket).ok_or(refusal))?,
+            },
         };
         // A full port must not cut off an anonymous upload that the bucket allows.
         if request.identity.user().is_empty() && matches!(request.op, Op::PutObject | Op::UploadPart) {

@@ -66,7 +66,7 @@ impl CrossOrigin {
     fn add_response_headers(&self, cors: &om::Cors, out: &mut HeaderMap) {
         let Some((rule, pattern)) = self.matching_rule(cors) else { return };
         let mut put = |name: HeaderName, value: &str| {
-            if let Ok(value) = HeaderValue::from_str(value) {
+            if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                 out.insert(name, value);
             }
         };

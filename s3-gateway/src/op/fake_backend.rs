@@ -492,8 +492,12 @@ impl Backend for FakeBackend {
 
     async fn list_versions(&self, ctx: &CallContext, request: om::ListVersions) -> Result<om::VersionList, Error> {
         let om::ListVersions { bucket, prefix, delimiter, key_marker: start_after, limit, .. } = request;
-        let page =
-            self.list_keys(ctx, om::ListKeys { bucket, prefix, delimiter, start_after, limit, brief: false }).await?;
+        let page = self
+            .list_keys(
+                ctx,
+                om::ListKeys { bucket, prefix, delimiter, start_after, limit, brief: false, only_way: false },
+            )
+            .await?;
         Ok(om::VersionList {
             versions: page.keys.into_iter().map(|info| om::VersionInfo { info: Some(info), latest: true }).collect(),
             common_prefixes: page.common_prefixes,

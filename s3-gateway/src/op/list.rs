@@ -105,6 +105,7 @@ impl ListParams {
             start_after,
             limit: self.limit,
             brief: true,
+            only_way: false,
         })
     }
 
@@ -212,7 +213,10 @@ impl<B: Backend> BucketService<B> {
         let ctx = self.shared.ctx(request);
         let address = request.bucket_address()?;
         let page = match parameters.request(address.clone()) {
-            Some(list) => self.shared.client.list_keys(&ctx, list).await?,
+            Some(list) => {
+                let only_way = request.extras.lists_only_way;
+                self.shared.client.list_keys(&ctx, om::ListKeys { only_way, ..list }).await?
+            }
             None => {
                 self.shared.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
                 om::KeyList::default()

@@ -77,6 +77,7 @@ mod tagging;
 mod test_support;
 mod version;
 mod warehouse;
+mod way;
 mod website;
 
 use std::sync::Arc;
@@ -308,7 +309,30 @@ async fn dispatch<B: Backend>(
         Box::pin(gateway.access.admit_source(&mut request)).await?;
     }
     gateway.shared.check_expected_owners(&request).await?;
-    gateway.access.authorize(&mut request).await?;
+    let authorized = gateway.access.authorize(&mut request).await;
+    // The answer is prepared now, because the operation takes the request.
+    let on_way = match request.admission {
+        authorize::Admission::ByS3Rules => None,
+        _ => gateway.access.answer_on_way(&request).await,
+    };
+    let served = match authorized {
+        Ok(()) => run_operation(gateway, request, form_volume).await,
+        Err(error) => Err(error),
+    };
+    match on_way {
+        Some(answer) if served.as_ref().is_err_and(|error| error.code.status() == http::StatusCode::FORBIDDEN) => {
+            answer
+        }
+        _ => served,
+    }
+}
+
+/// Runs the operation of a request that has passed `authorize`.
+async fn run_operation<B: Backend>(
+    gateway: &Arc<Gateway<B>>,
+    mut request: Request,
+    form_volume: &mut Option<Arc<str>>,
+) -> S3Result<Response> {
     if replica::is_requested(&request) {
         Box::pin(gateway.access.authorize_replica_write(&mut request)).await?;
     }

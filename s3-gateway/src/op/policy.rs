@@ -43,7 +43,7 @@ impl<B: Backend> PermissionService<B> {
         let policy = Policy::parse_bucket_policy(&text, &bucket.name).and_then(Policy::validate_new);
         let policy = policy.map_err(|error| malformed(error.to_string()))?;
         // AWS refuses an unknown name too, and its clients would not show the warning.
-        if policy.is_new_form() && !policy.warnings().is_empty() {
+        if policy.is_refused_by_aws() && !policy.warnings().is_empty() {
             return Err(malformed(policy.warnings().join("; ")));
         }
         if policy.is_public() && bucket.rules().public_access_block.block_policy {

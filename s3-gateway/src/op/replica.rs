@@ -98,8 +98,7 @@ impl<B: Backend> AccessService<B> {
         let has_key = !user.is_empty() && request.identity.session().is_none();
         let denied = || S3Error::new(S3Code::AccessDenied, "only an admin or a replica's writer may name its volume");
         if !is_own {
-            request.identity =
-                Some(request.identity.in_volume(volume.as_str())).filter(|_| has_key).ok_or_else(denied)?;
+            request.identity = has_key.then_some(request.identity.in_volume(volume.as_str())).ok_or_else(denied)?;
         }
         let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await;
         let is_writer =

@@ -41,7 +41,7 @@ pub(super) fn version_of(query: &Query) -> S3Result<&str> {
 }
 
 fn put_version_header(out: &mut HeaderMap, name: &HeaderName, version: &str) {
-    if let Some(value) = HeaderValue::from_str(version).ok().filter(|value| !value.is_empty()) {
+    if let Some(value) = HeaderValue::from_bytes(version.as_bytes()).ok().filter(|value| !value.is_empty()) {
         out.insert(name.clone(), value);
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn reject_delete_marker(found: om::KeyFound, requested_version: &str)
         modified.map_or(error.clone(), |modified| error.header(header::LAST_MODIFIED, modified))
     };
     let error = error.header(DELETE_MARKER.clone(), HeaderValue::from_static("true"));
-    Err(match HeaderValue::from_str(&info.version) {
+    Err(match HeaderValue::from_bytes(info.version.as_bytes()) {
         Ok(version) => error.header(VERSION_ID.clone(), version),
         Err(_) => error,
     })

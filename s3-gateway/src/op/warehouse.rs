@@ -94,7 +94,10 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
     fn request(&self, op: Op, key: &str, fields: &[(&'static str, &str)], data: Bytes) -> S3Result<Request> {
         let mut headers = HeaderMap::from_iter([(CONTENT_LENGTH, data.len().into())]);
         for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
-            headers.insert(*name, HeaderValue::from_str(value).map_err(|error| Error::internal(error.to_string()))?);
+            headers.insert(
+                *name,
+                HeaderValue::from_bytes(value.as_bytes()).map_err(|error| Error::internal(error.to_string()))?,
+            );
         }
         let claims = BodyClaims::unsigned(&headers, false)?;
         Ok(Request {

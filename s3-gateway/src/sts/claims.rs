@@ -1,8 +1,8 @@
 //! Validates the claims of an ID token (OpenID Connect Core 1.0 §3.1.3.7), and maps them to a user and groups.
 //!
 //! A name is the provider's prefix followed by the unchanged claim, so different claims never give the same name. No
-//! group is ever dropped, because its policy may deny something. The claims are checked here, not by the `jsonwebtoken`
-//! crate, because the crate reads the system clock instead of the injected one.
+//! group is ever dropped, because its policy may deny something. The claims are checked here, because libraries for
+//! JSON Web Tokens read the system clock instead of the injected one.
 
 use serde_json::{Map, Value};
 

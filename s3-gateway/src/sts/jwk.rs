@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use jsonwebtoken::{Algorithm, DecodingKey};
+use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -46,39 +46,56 @@ pub(super) fn parse_key_set(document: &str) -> Result<Vec<Jwk>, String> {
     Ok(keys.filter(|key| key.usage.as_deref().is_none_or(|usage| usage == "sig")).collect())
 }
 
-/// Decodes an RSA parameter. Some providers add padding or a leading zero byte.
+/// Decodes a parameter of a key. Some providers add padding.
+fn decode(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.trim_end_matches('=')).ok()
+}
+
+/// Decodes an RSA parameter. Some providers add a leading zero byte.
 fn decode_integer(text: &str) -> Option<Vec<u8>> {
-    Some(BASE64.decode(text.trim_end_matches('=')).ok()?.into_iter().skip_while(|byte| *byte == 0).collect())
+    Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
+}
+
+impl Material {
+    /// Returns `None` if the signature is wrong, or if the key is malformed or does not fit `algorithm`.
+    fn verify(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> Option<()> {
+        let verified = match self {
+            Self::Rsa { n, e } => {
+                let parameters = match algorithm {
+                    "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
+                    "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
+                    "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
+                    "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
+                    "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
+                    "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
+                    _ => return None,
+                };
+                RsaPublicKeyComponents { n: decode_integer(n)?, e: decode_integer(e)? }
+                    .verify(parameters, message, signed)
+            }
+            Self::Ec { crv, x, y } => {
+                let curve = match (crv.as_str(), algorithm) {
+                    ("P-256", "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
+                    ("P-384", "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+                    _ => return None,
+                };
+                // SEC 1 starts an uncompressed point with 4.
+                UnparsedPublicKey::new(curve, [vec![4], decode(x)?, decode(y)?].concat()).verify(message, signed)
+            }
+            Self::Okp { crv, x } if crv == "Ed25519" && algorithm == "EdDSA" => {
+                UnparsedPublicKey::new(&signature::ED25519, decode(x)?).verify(message, signed)
+            }
+            Self::Okp { .. } => return None,
+        };
+        verified.ok()
+    }
 }
 
 impl Jwk {
-    /// Returns the key for `algorithm`, or `None` if the key is malformed or is not meant for that algorithm.
-    fn for_algorithm(&self, algorithm: &str) -> Option<DecodingKey> {
-        if self.alg.as_deref().is_some_and(|own| own != algorithm) {
-            return None;
-        }
-        match (&self.material, algorithm) {
-            (Material::Rsa { n, e }, "RS256" | "RS384" | "RS512" | "PS256" | "PS384" | "PS512") => {
-                Some(DecodingKey::from_rsa_raw_components(&decode_integer(n)?, &decode_integer(e)?))
-            }
-            (Material::Ec { crv, x, y }, _)
-                if matches!((&**crv, algorithm), ("P-256", "ES256") | ("P-384", "ES384")) =>
-            {
-                DecodingKey::from_ec_components(x.trim_end_matches('='), y.trim_end_matches('=')).ok()
-            }
-            (Material::Okp { crv, x }, "EdDSA") if crv == "Ed25519" => {
-                DecodingKey::from_ed_components(x.trim_end_matches('=')).ok()
-            }
-            _ => None,
-        }
-    }
-
     /// Returns whether this key made the signature. The token's `algorithm` must fit the key's type.
     pub fn verifies(&self, algorithm: &str, message: &[u8], signature_base64: &str) -> bool {
-        let key = self.for_algorithm(algorithm).zip(algorithm.parse::<Algorithm>().ok());
-        key.is_some_and(|(key, algorithm)| {
-            matches!(jsonwebtoken::crypto::verify(signature_base64, message, &key, algorithm), Ok(true))
-        })
+        self.alg.as_deref().is_none_or(|own| own == algorithm)
+            && BASE64.decode(signature_base64).is_ok_and(|it| self.material.verify(algorithm, message, &it).is_some())
     }
 }
 

@@ -34,6 +34,7 @@ impl Role<'_> {
         let joins_names = account.joins_names && &*account.volume != S3_VOLUME;
         let caller = Caller {
             user: &account.user,
+            groups: [&account.groups, &[]],
             volume: &account.volume,
             is_admin: account.is_admin,
             is_tenant_admin: account.is_tenant_admin,

@@ -91,7 +91,7 @@ async fn wait_until(description: &str, limit: Duration, mut condition: impl Asyn
 /// Simulates the OM of a busy cluster, which allocates blocks for new data and deletes old blocks.
 async fn generate_load(fixture: Arc<Fixture>, om: Caller) {
     let mut ticker = tokio::time::interval(Duration::from_secs(1) / ALLOCATIONS_PER_SECOND);
-    for tick in 0_u64.. {
+    for tick in 0_u64..=u64::MAX {
         ticker.tick().await;
         for range in om.allocate(64).await.expect("failed to allocate blocks") {
             for member in range.replicas {

@@ -91,7 +91,7 @@ pub(super) fn plan(situation: &Situation<'_>) -> Vec<Step> {
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let task = scm.config.tasks.add("rotation of keys and roots", &scm.env.clock);
     let ticks = async {
-        for count in 0u64.. {
+        for count in 0u64..=u64::MAX {
             if scm.leadership.current().is_some() {
                 task.step(tick(&scm, count.is_multiple_of(SWEEP_TICKS))).await;
             } else {

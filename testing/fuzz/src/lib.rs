@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// LIMIT: Maximum size of an input in bytes.
 const INPUT_MAX: usize = 64 << 10;
@@ -33,7 +33,7 @@ const POOL_MAX: usize = 4096;
 pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl Fn(&[u8]) -> T) {
     let corpus = corpus.as_ref();
     let inputs = env_number("OZONE_FUZZ_INPUTS").unwrap_or(20_000);
-    let seed = env_number("OZONE_FUZZ_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seed = env_number("OZONE_FUZZ_SEED").unwrap_or_else(|| rand::make_rng::<StdRng>().random());
     let mut run = Run { corpus, seed, parse, outcomes: HashSet::new() };
 
     let mut pool = read_corpus(corpus);

@@ -1,6 +1,6 @@
 //! Random mutations of an input.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Boundary values that often break length and sign arithmetic. They are written as 1, 2, 4 or 8 bytes in either byte

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// Size of the pool in bytes. It is a prime number, so that the content's period does not align with block or chunk
 /// boundaries.

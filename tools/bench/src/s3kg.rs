@@ -18,7 +18,7 @@ use ozone_common::config::ByteSize;
 use ozone_common::limits::{DELETE_KEYS_MAX, LIST_LIMIT_MAX};
 use quick_xml::escape::{partial_escape, unescape};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ring::digest;
 
 use crate::content::KeyContents;

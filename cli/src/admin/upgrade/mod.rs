@@ -66,7 +66,7 @@ impl Command {
             Self::Accept(answers) => return accept::run(cluster, output, &answers).map(|()| ExitCode::SUCCESS),
             Self::Status => cluster.run(Manager::Scm, None, async |connection| Status::fetch(&connection).await)?,
             Self::Finalize { dry_run, answers } => cluster.run(Manager::Scm, None, async |connection| {
-                finalize(cluster, &connection, output, Some(&answers).filter(|_| !dry_run)).await
+                finalize(cluster, &connection, output, (!dry_run).then_some(&answers)).await
             })?,
         };
         output.show(&status, || status.describe())?;

@@ -185,7 +185,8 @@ impl FileSystem {
                 let bucket = Some(bucket.clone());
                 let path = path.clone();
                 let start_after = Bytes::copy_from_slice(after);
-                let request = om::ListEntries { bucket, path, start_after, limit, with_blocks };
+                let request =
+                    om::ListEntries { bucket, path, start_after, limit, with_blocks, whole: self.needs_whole_listings };
                 match self.client.list_entries(ctx, request).await {
                     Err(error) if error.code == ErrorCode::NotADirectory => {
                         let file = self.inode(ctx, location).await?.with_name(Bytes::new());

@@ -70,6 +70,8 @@ pub struct FileSystem {
     checks_leases: bool,
     /// See [`FileSystem::with_unenforced_modes`].
     stores_unenforced_modes: bool,
+    /// See [`FileSystem::with_whole_listings`].
+    needs_whole_listings: bool,
     /// See [`FileSystem::with_storage`].
     storage: (om::StoragePolicy, Option<String>),
     bucket_cache: BucketCache,
@@ -95,6 +97,7 @@ impl FileSystem {
             umask: 0,
             checks_leases: false,
             stores_unenforced_modes: false,
+            needs_whole_listings: false,
             storage: Default::default(),
             bucket_cache: BucketCache::default(),
         }
@@ -132,6 +135,12 @@ impl FileSystem {
     /// not enforce it. Hadoop's jobs set the modes of their files in any bucket, and fail if they cannot.
     pub fn with_unenforced_modes(&self) -> Self {
         Self { stores_unenforced_modes: true, ..self.clone() }
+    }
+
+    /// Returns a filesystem that shares this one's client and cache, and that refuses to list a directory of which the
+    /// user would see only the way to what is shared with her. A walk over a whole tree needs that.
+    pub fn with_whole_listings(&self) -> Self {
+        Self { needs_whole_listings: true, ..self.clone() }
     }
 
     /// Returns a filesystem that shares this one's client and cache, and that creates and opens files with their own

@@ -203,7 +203,7 @@ impl Latencies {
     /// limits. Each call earns one hedge credit.
     pub(crate) fn hedge_after(&self, node: DatanodeId) -> Duration {
         self.credit
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |credit| Some((credit + 1).min(HEDGE_CREDIT_MAX)))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |credit| Some((credit + 1).min(HEDGE_CREDIT_MAX)))
             .unwrap_or_default();
         let p95 = self.nodes.lock().get(&node).map_or(self.hedge_min * 2, |stat| stat.p95);
         (p95 + p95 / 2).clamp(self.hedge_min, self.hedge_max)
@@ -218,7 +218,7 @@ impl Latencies {
     /// tenth of all reads, so that they do not add much load to a cluster that is slow overall.
     pub(crate) fn try_take_hedge_credit(&self) -> bool {
         let take = |credit| (credit >= HEDGE_COST).then_some(credit - HEDGE_COST);
-        self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.credit.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

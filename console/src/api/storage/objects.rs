@@ -62,7 +62,8 @@ impl Selection {
             let next = list.truncated.then(|| format!("{}.{}", encode_cursor(&list.last_key), list.last_version));
             return Ok(Listing { objects: list.versions, folders: list.common_prefixes, next });
         }
-        let request = om::ListKeys { bucket, prefix, delimiter, start_after: key_marker, limit, brief: true };
+        let request =
+            om::ListKeys { bucket, prefix, delimiter, start_after: key_marker, limit, brief: true, only_way: false };
         let list = state.client.list_keys(&caller.context(), request).await?;
         Ok(Listing {
             next: list.truncated.then(|| encode_cursor(&list.last)),

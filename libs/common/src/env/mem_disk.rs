@@ -170,7 +170,7 @@ impl Faults {
             self.writes_until_full.store(u64::MAX, Ordering::SeqCst);
             self.set_available(0);
         }
-        let result = self.available.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(bytes));
+        let result = self.available.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(bytes));
         let full = |_| io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
         result.map(|_| ()).map_err(full)
     }
@@ -181,7 +181,7 @@ impl Faults {
     }
     /// Decrements `counter`, or fails with `EIO` if it is 0. `u64::MAX` means unlimited.
     fn count_down(counter: &AtomicU64) -> io::Result<()> {
-        let left = counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| match n {
+        let left = counter.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| match n {
             u64::MAX | 0 => None,
             n => Some(n - 1),
         });

@@ -20,6 +20,8 @@ use crate::{Error, ErrorCode};
 pub enum Outcome<'a> {
     /// The operation succeeded.
     Success,
+    /// It succeeded, and the access rule of this name allowed it.
+    AllowedBy(&'static str),
     /// The operation was denied or failed.
     Failure(&'a Error),
 }
@@ -159,6 +161,7 @@ impl Record<'_> {
     fn result(&self) -> (&'static str, &str) {
         match self.outcome {
             Outcome::Success => ("SUCCESS", ""),
+            Outcome::AllowedBy(rule) => ("SUCCESS", rule),
             Outcome::Failure(error) => (error.code.name(), &error.message),
         }
     }

@@ -152,7 +152,7 @@ impl fmt::Display for Kernel {
 mod tests {
     use proptest::prelude::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::field::multiply_reference;

@@ -146,7 +146,7 @@ impl SharedMemory {
     /// many slots as are in use at once.
     pub fn take_any(self: &Arc<Self>) -> Option<Slot> {
         let take_first_free = |taken: u64| (taken != u64::MAX).then(|| taken | (taken + 1));
-        let before = self.taken.fetch_update(Ordering::Acquire, Ordering::Relaxed, take_first_free).ok()?;
+        let before = self.taken.try_update(Ordering::Acquire, Ordering::Relaxed, take_first_free).ok()?;
         let slot = Slot { memory: self.clone(), number: before.trailing_ones() as u8 };
         self.populate((usize::from(slot.number) + 1) * SLOT_BYTES).then_some(slot)
     }

@@ -94,7 +94,7 @@ impl Endpoint {
             (None, Some(token)) => Some(format!("Bearer {}", token.trim())),
             (_, None) => url.user_info.as_deref().map(basic),
         };
-        let authorization = authorization.map(HeaderValue::try_from).transpose();
+        let authorization = authorization.map(|text| HeaderValue::from_bytes(text.as_bytes())).transpose();
         let mut authorization = authorization.map_err(|_| Error::invalid("the token contains a control character"))?;
         if let Some(value) = &mut authorization {
             value.set_sensitive(true);

@@ -54,7 +54,42 @@ pub struct Caller {
     pub session_policy: String,
     /// The origin of the request.
     pub origin: Origin,
+    /// Whether the request comes from a Hadoop client.
+    pub uses_hadoop: bool,
+    /// Receives the rule that allows the request.
+    pub rule_note: RuleNote,
 }
+
+/// Carries the name of the rule that has allowed a request to the audit log. The default discards it.
+#[derive(Clone, Debug, Default)]
+pub struct RuleNote(Option<Arc<parking_lot::Mutex<&'static str>>>);
+
+impl RuleNote {
+    /// Returns a note that keeps the name.
+    pub(crate) fn kept() -> Self {
+        Self(Some(Arc::default()))
+    }
+
+    pub(super) fn set(&self, name: &'static str) {
+        if let Some(note) = &self.0 {
+            *note.lock() = name;
+        }
+    }
+
+    /// Returns the name, or an empty string.
+    pub(crate) fn get(&self) -> &'static str {
+        self.0.as_ref().map_or("", |note| *note.lock())
+    }
+}
+
+/// A note is no property of its caller.
+impl PartialEq for RuleNote {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for RuleNote {}
 
 /// A tenant's user, who has two names in the tenant's buckets.
 #[derive(Clone, PartialEq, Eq, Debug)]

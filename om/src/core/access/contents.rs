@@ -14,7 +14,9 @@ use ozone_iam::{TrashPath, may_contain_trash};
 use ozone_ranger::Kind;
 
 use super::ranger::Ranger;
-use super::{Extent, Operation, READ, RequiredAccess, check, native};
+use super::share::Shares;
+use super::{EXECUTE, Extent, Operation, READ, RequiredAccess, check, native};
+use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Address, Caller};
 use crate::core::directories::trash;
 use crate::core::directories::tree::find_file_or_directory;
@@ -88,6 +90,12 @@ pub(crate) enum Destination<'a> {
     Nowhere,
 }
 
+/// Returns the key that the entry `row` has at `path`.
+fn key_of(row: &KeyRow, path: &KeyName) -> Vec<u8> {
+    let suffix: &[u8] = if row.is_subdirectory() { b"/" } else { b"" };
+    [path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes()), suffix].concat()
+}
+
 /// Returns the access that shows the entry at `path`.
 fn status_of(address: &Address, path: &KeyName) -> RequiredAccess {
     RequiredAccess::new(AclTarget::Key(address.clone(), path.clone(), None), Right::Read)
@@ -138,6 +146,44 @@ impl Tx<'_> {
         caller.ranger.require_complete().and(reason)
     }
 
+    /// Checks that the caller can read all that her move brings into a share, where modes no longer protect it.
+    fn check_move_into_share(
+        &self,
+        (address, bucket): (&Address, &BucketRow),
+        top: &KeyRow,
+        (path, to): (&KeyName, &KeyName),
+    ) -> Result<(), CoreError> {
+        let (view, caller) = (self.view, &self.caller);
+        if !bucket.posix_permissions || bucket.settings_revision == 0 || caller.is(&bucket.owner) {
+            return Ok(());
+        }
+        let (source, from) = (link::follow(view, address)?.0, key_of(top, path));
+        if !Shares::of(view, source.as_ref().unwrap_or(address), bucket)?.reveal(&from, &key_of(top, to)) {
+            return Ok(());
+        }
+        let Some(permissions) = check(view, self.settings, caller, &status_of(address, path), Extent::Limited)? else {
+            return Ok(());
+        };
+        let mut walk = Walk::from(view, bucket, Bound::Excluded(&from[..]), None)?;
+        let mut row = top.clone();
+        for _ in 0..=TREE_PATHS_MAX {
+            let wanted = if row.is_directory() { READ | EXECUTE } else { READ };
+            if !permissions.modes_allow(&row, wanted) && !permissions.inode(&row).is_owned_by(caller) {
+                break;
+            }
+            match walk.next()?.filter(|(entry, _)| top.is_subdirectory() && entry.starts_with(&from)) {
+                Some((_, next)) => row = next,
+                None => return Ok(()),
+            }
+        }
+        let text = format!(
+            "user `{}` may not rename `{address}/{path}`: a grant covers the new path, and the user cannot read all \
+             of its entries, or there are more than {TREE_PATHS_MAX}",
+            caller.user
+        );
+        Err(Error::new(ErrorCode::PermissionDenied, text).into())
+    }
+
     /// Checks that the caller may take the entry `top` at `path`, and everything below it, to `destination`. The
     /// operation's own permissions have been checked.
     ///
@@ -151,6 +197,9 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         let view = self.view;
         let is_directory = top.is_subdirectory();
+        if let Destination::Path(to) = destination {
+            self.check_move_into_share((address, bucket), top, (path, to))?;
+        }
         let is_allowed = self.caller.is_allowed_by_policy();
         let has_acls = self.settings.enforces_acls(&self.caller);
         // Policies that allow a rename also allow reading its source.
@@ -158,13 +207,9 @@ impl Tx<'_> {
         if self.caller.admin || is_exempt && bucket.ranger.is_none() {
             return Ok(());
         }
-        let key_of = |path: &KeyName| {
-            let suffix: &[u8] = if is_directory { b"/" } else { b"" };
-            [path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes()), suffix].concat()
-        };
-        let from = key_of(path);
+        let from = key_of(top, path);
         let (to, verb, advice) = match destination {
-            Destination::Path(to) => (Some(key_of(to)), "rename", ""),
+            Destination::Path(to) => (Some(key_of(top, to)), "rename", ""),
             Destination::Trash => (Some(trash::home(&self.caller)), "trash", "; skip the trash to delete it"),
             Destination::Nowhere => (None, "delete", ""),
         };

@@ -12,7 +12,8 @@
 //! ```
 //! An entry has a mode if a filesystem client created it or changed its mode, or if it inherited a default ACL. A
 //! *grant* is a permission from outside the directory tree: a policy, a native ACL, or ownership of the bucket. So an
-//! object store's users work as in any other bucket, and no grant overrides a mode that an owner has chosen.
+//! object store's users work as in any other bucket, and no grant overrides a mode that an owner has chosen. Only a
+//! [`share`] does.
 //!
 //! A bucket is *shared* once its root has a mode. Until then, a cluster with native ACLs enabled ignores what default
 //! modes give to the group and to others, and admits only users that have a grant or a native ACL on the bucket.
@@ -26,6 +27,7 @@ mod caller;
 mod contents;
 mod job;
 mod mode;
+pub(crate) mod named;
 pub(crate) mod native;
 pub(crate) mod policy;
 mod posix;
@@ -34,6 +36,7 @@ mod ranger_hdfs;
 mod read;
 mod required;
 mod resolve;
+pub(crate) mod share;
 mod subject;
 mod subtree;
 
@@ -47,7 +50,7 @@ mod test_support;
 use ozone_common::Error;
 use ozone_ranger::Kind;
 
-pub use self::caller::{Caller, Member, Origin};
+pub use self::caller::{Caller, Member, Origin, RuleNote};
 pub use self::contents::TreeScan;
 pub(crate) use self::contents::{Destination, TREE_PATHS_MAX};
 pub(crate) use self::job::check_work;
@@ -109,6 +112,22 @@ pub(crate) enum Rule {
     Mode,
 }
 
+impl Rule {
+    /// Returns the reason in the audit log of a request that this rule has passed last.
+    const fn allowing_name(self, is_allowed_by_policy: bool, has_acls: bool) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Ranger => "ranger",
+            Self::Superuser => "superuser",
+            Self::Mode => "mode",
+            _ if is_allowed_by_policy => "policy-or-ownership",
+            _ if !has_acls => "acls-off",
+            Self::VolumeAcl => "volume-acl",
+            Self::S3 | Self::NativeAcl => "native-acl",
+        }
+    }
+}
+
 /// A verdict and its reason.
 #[must_use]
 pub(crate) struct Decision<'a> {
@@ -149,7 +168,12 @@ pub(crate) fn decide<'a>(
     let checked = outcome.and_then(|_| question.required.iter().try_fold(None, check));
     caller.ranger.require_complete()?;
     let verdict = match checked {
-        Ok(permissions) => Ok(Allowed { caller, permissions }),
+        Ok(permissions) => {
+            if !question.required.is_empty() {
+                caller.rule_note.set(rule.allowing_name(caller.is_allowed_by_policy(), settings.enforces_acls(caller)));
+            }
+            Ok(Allowed { caller, permissions })
+        }
         Err(CoreError::Rejected(error)) => Err(error),
         Err(stop) => return Err(stop),
     };
@@ -233,6 +257,7 @@ fn check_as<'a>(
     let is_outsider = !has_grant && reached.excludes_outsider(view, caller, required)?;
     // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
     let is_owner_enforced = !caller.is(&reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
+    let lent = share::lent_bits(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or(0);
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -242,6 +267,7 @@ fn check_as<'a>(
         admits_modes,
         is_barred: false,
         has_grant,
+        lent,
         is_private,
         is_outsider,
         is_owner_enforced,

@@ -1,5 +1,6 @@
 //! Evaluates the owner, group, mode and POSIX ACL of one file or directory.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use ozone_common::name::POSIX_ACL;
@@ -46,6 +47,14 @@ impl<'a> Inode<'a> {
 
     pub fn is_owned_by(&self, caller: &Caller) -> bool {
         caller.is(self.owner)
+    }
+
+    /// Returns the owning group and the names in the ACL, each with whether it is a group's.
+    pub fn named(&self) -> impl Iterator<Item = (bool, Cow<'a, str>)> {
+        let named = access_entries(self.acl).filter(|(_, name, _)| !name.is_empty());
+        named
+            .map(|(kind, name, _)| (kind == b"group", String::from_utf8_lossy(name)))
+            .chain([(true, self.group.into())])
     }
 
     pub fn is_sticky(&self) -> bool {

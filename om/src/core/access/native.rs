@@ -10,7 +10,8 @@
 //!            the requested permission on the key if it exists; WRITE to replace it
 //! ```
 //! A request that a policy allows skips the ACLs of the bucket and key. It must still pass the volume's
-//! ACL, so that a bucket owner cannot override an admin's decision about the whole volume.
+//! ACL, so that a bucket owner cannot override an admin's decision about the whole volume. Only a share
+//! that an admin or the volume's owner has made can take its place.
 //!
 //! Outside the tenant's volume, a tenant's user is an *outsider*. The `world` entries of volumes and buckets give an
 //! outsider nothing but the passage through a volume, to a bucket that is shared with the user in another way.
@@ -30,7 +31,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Place;
 use ozone_kvstore::Read;
 
-use super::{Caller, Member, RequiredAccess, TREE_PATHS_MAX};
+use super::{Caller, Member, RequiredAccess, TREE_PATHS_MAX, share};
 use crate::core::buckets::{controls, link};
 use crate::core::command::{AclTarget, Address, VersionId};
 use crate::core::directories::original;
@@ -93,6 +94,11 @@ fn volume_allows(
         && tenant::role(view, caller, name)? != 0)
 }
 
+/// Returns whether a volume lets the caller pass to its buckets.
+pub(crate) fn volume_admits(view: &NamespaceView<'_>, caller: &Caller, name: &str) -> Result<bool, CoreError> {
+    volume_allows(view, caller, false, name, &volume::get(view, name)?.unwrap_or_default(), Right::Read)
+}
+
 /// Returns the error for a missing permission.
 pub(crate) fn denied(caller: &Caller, right: Right, target: &AclTarget) -> CoreError {
     Error::new(ErrorCode::PermissionDenied, format!("user `{}` lacks permission {right} on {target}", caller.user))
@@ -152,7 +158,9 @@ pub(crate) fn reach_bucket(
                 None => return Ok(None),
             };
             let volume_right = if creates_bucket { Right::Write } else { Right::Read };
-            if !volume_allows(view, caller, ignores_world, address.volume.as_str(), &volume, volume_right)? {
+            if !volume_allows(view, caller, ignores_world, address.volume.as_str(), &volume, volume_right)?
+                && !share::enters_volume(view, caller, &address, required)?
+            {
                 return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume)));
             }
             owns_volume = !caller.user.is_empty() && caller.user == volume.owner;

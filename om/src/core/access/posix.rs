@@ -90,6 +90,8 @@ pub(crate) struct Permissions<'a> {
     pub(super) is_barred: bool,
     /// Whether a policy, a native ACL or ownership of the bucket allows the request.
     pub(super) has_grant: bool,
+    /// The permission bits that a share gives on every entry of the request.
+    pub(super) lent: u32,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
     /// Whether the entries without a mode belong to the bucket's owner, whoever wrote them.
@@ -131,8 +133,11 @@ impl Permissions<'_> {
         self.has_grant() && self.takes_grants(row)
     }
 
-    /// Returns whether the entry's own attributes give the caller the permissions `wanted`.
+    /// Returns whether the entry's own attributes, or a share in their place, give the caller the permissions `wanted`.
     pub(super) fn mode_allows(&self, row: &KeyRow, wanted: u32) -> bool {
+        if self.lent != 0 && wanted & !self.lent == 0 {
+            return true;
+        }
         let inode = self.inode(row);
         let is_withheld = self.is_private && !row.has_mode() && wanted != EXECUTE && !inode.is_owned_by(self.caller);
         !is_withheld && inode.allows(self.caller, self.is_outsider, wanted)

@@ -100,6 +100,9 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         tx.change_rules(&mut row, Some(document.clone()))?;
     }
     for (kind, document) in &create.settings {
+        if *kind == SettingKind::Policy {
+            super::share::check_new(tx.view, &tx.caller, (&create.address, &row), [None, Some(document)])?;
+        }
         tx.batch.put(setting::TABLE, setting::key(BucketId(row.id), *kind).to_vec(), document.clone());
         job::record(tx, &tx.caller.as_author(), BucketId(row.id), *kind, true);
     }

@@ -10,6 +10,7 @@ pub(crate) mod quota;
 pub(super) mod replication;
 pub(crate) mod setting;
 pub(super) mod shard;
+pub(crate) mod share;
 pub(super) mod volume;
 
 #[cfg(test)]

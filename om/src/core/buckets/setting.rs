@@ -43,6 +43,11 @@ pub(crate) fn put(
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     job::check_change(tx.view, caller, BucketId(row.id), kind)?;
+    if kind == SettingKind::Policy {
+        let source = super::link::follow(tx.view, address)?.0.unwrap_or_else(|| address.clone());
+        let old = setting::get(tx.view, BucketId(row.id), kind)?;
+        super::share::check_new(tx.view, caller, (&source, &row), [old.as_deref(), document.as_deref()])?;
+    }
     let has_document = document.is_some();
     let key = setting::key(BucketId(row.id), kind).to_vec();
     let notifies = if kind == SettingKind::Notification {

@@ -30,6 +30,7 @@ pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub(crate) use self::properties::{Defined, Space, Writes};
 pub use super::access::{Caller, Member, Operation, Origin, Policies, RangerCall, RequiredAccess};
 pub use super::buckets::binding::BoundName;
+pub use super::buckets::share::ShareChange;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::files::concat::ConcatFiles;
@@ -117,6 +118,13 @@ pub enum Command {
         kind: SettingKind,
         /// The new document, or `None` to delete the setting.
         document: Option<Bytes>,
+    },
+    /// Grants or revokes the access of a user or group to a path.
+    ChangeShare {
+        /// The bucket to update.
+        address: Address,
+        /// The change of its policy.
+        change: ShareChange,
     },
     /// Creates a grant.
     AcquireGrant(AcquireGrant),

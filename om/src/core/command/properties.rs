@@ -106,6 +106,9 @@ impl Command {
             Self::PutSetting { address, document, .. } => {
                 defines(BucketOrSource(address.clone()), frees_if(document.is_none()))
             }
+            Self::ChangeShare { address, change } => {
+                defines(BucketOrSource(address.clone()), frees_if(matches!(change, super::ShareChange::Revoke(_))))
+            }
             Self::SetSchedule(ScheduleOf::Bucket(address), _) => defines(BucketOrSource(address.clone()), Frees),
             Self::CreateBucket(CreateBucket { address, .. })
             | Self::UpdateBucket { address, .. }

@@ -17,6 +17,7 @@ use ozone_consensus::executor::Stamp;
 use parking_lot::Mutex;
 
 use super::path::{Directory, innermost};
+use crate::core::access::policy::BucketRulesCache;
 use crate::core::lifecycle::rules::RuleCache;
 use crate::core::restore::changed::ChangedCache;
 use crate::core::snapshots::gap_cache::Gaps;
@@ -37,9 +38,10 @@ struct CacheState {
     by_id: BTreeMap<(BucketId, DirectoryId), (u64, Arc<Directory>)>,
 }
 
-/// The directory cache. It also holds the caches of snapshot gaps, lifecycle rules and renames, for the same views.
+/// The directory cache. It also holds the caches of snapshot gaps, lifecycle rules, renames and policies,
+/// for the same views.
 #[derive(Default)]
-pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache, MoveCache, ChangedCache);
+pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache, MoveCache, ChangedCache, BucketRulesCache);
 
 impl std::fmt::Debug for DirectoryCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -64,6 +66,10 @@ impl DirectoryCache {
         &self.4
     }
 
+    pub(crate) fn bucket_rules(&self) -> &BucketRulesCache {
+        &self.5
+    }
+
     /// Prepares the cache for the next command.
     ///
     /// Clears the cache if earlier commands may have been discarded: if the term has changed, or if a sequence number
@@ -74,6 +80,7 @@ impl DirectoryCache {
             state.directories.clear();
             state.by_id.clear();
             self.rules().clear();
+            self.bucket_rules().clear();
         }
         state.term = term;
         state.sequence = sequence;

@@ -51,6 +51,27 @@ fn scan<'a>(
     })))
 }
 
+/// Like [`page`] in the current state, but only of the entries at `paths`. Those of directories end in `/`.
+pub(crate) fn named(
+    view: &NamespaceView<'_>,
+    (bucket, directory): (BucketId, DirectoryId),
+    (after, limit): (&[u8], usize),
+    paths: &[Bytes],
+) -> Result<Children, CoreError> {
+    let mut rows = Vec::new();
+    for path in paths {
+        let part = without_slash(path).rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+        let name = child_row_name(directory, part, path.ends_with(b"/"));
+        if let Some(row) = view.get(key::TABLE, &key::key(bucket, &name))?.filter(|_| part > without_slash(after)) {
+            rows.push((Bytes::from(name), row));
+        }
+    }
+    rows.sort_by(|(one, _), (other, _)| without_slash(one).cmp(without_slash(other)));
+    let truncated = rows.len() > limit;
+    rows.truncate(limit);
+    Ok(Children { rows, truncated })
+}
+
 /// Returns the first `limit` entries whose names sort after `after`, ignoring trailing slashes.
 pub(crate) fn page(
     view: &NamespaceView<'_>,

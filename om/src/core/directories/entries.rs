@@ -31,13 +31,13 @@ pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
     path: Option<&KeyName>,
-    (after, limit): (&[u8], u32),
+    selection: stat::Selection<'_>,
     may_read: Option<ReadFilter<'_>>,
 ) -> Result<Entries, CoreError> {
     let mut entries = Vec::new();
     let mut ids = Vec::new();
     let mut replications = Vec::new();
-    let truncated = stat::visit_page(view, address, path, (after, limit), &mut |child| {
+    let truncated = stat::visit_page(view, address, path, selection, &mut |child| {
         let blocks = match may_read {
             Some(may_read) => readable_blocks(view, path, &child, may_read)?,
             None => Vec::new(),

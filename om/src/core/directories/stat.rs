@@ -163,6 +163,21 @@ pub(super) struct Child<'a> {
     pub is_snapshottable: bool,
 }
 
+/// The part of a directory that a page shows.
+#[derive(Clone, Copy)]
+pub(crate) struct Selection<'a> {
+    pub after: &'a [u8],
+    pub limit: u32,
+    /// If set, the paths of the only entries to show.
+    pub only: Option<&'a [Bytes]>,
+}
+
+impl<'a> Selection<'a> {
+    pub const fn page(after: &'a [u8], limit: u32) -> Self {
+        Self { after, limit, only: None }
+    }
+}
+
 /// Receives an entry of a page, and returns whether the entry fits. If not, the page ends before the entry.
 type Visitor<'a> = &'a mut dyn FnMut(Child<'_>) -> Result<bool, CoreError>;
 
@@ -175,8 +190,18 @@ pub(crate) fn list(
     after: &[u8],
     limit: u32,
 ) -> Result<om::KeyList, CoreError> {
+    list_selected(view, address, path, Selection::page(after, limit))
+}
+
+/// Like [`list`], for any selection.
+pub(crate) fn list_selected(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    path: Option<&KeyName>,
+    selection: Selection<'_>,
+) -> Result<om::KeyList, CoreError> {
     let mut keys = Vec::new();
-    let truncated = visit_page(view, address, path, (after, limit), &mut |child| {
+    let truncated = visit_page(view, address, path, selection, &mut |child| {
         let Child { bucket, name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
         let info = om::KeyInfo {
             is_directory: row.is_directory(),
@@ -197,7 +222,7 @@ pub(super) fn visit_page(
     view: &NamespaceView<'_>,
     address: &Address,
     path: Option<&KeyName>,
-    (after, limit): (&[u8], u32),
+    Selection { after, limit, only }: Selection<'_>,
     visit: Visitor<'_>,
 ) -> Result<bool, CoreError> {
     let (bucket, row, resolved) = resolve_path(view, address, path)?;
@@ -211,7 +236,11 @@ pub(super) fn visit_page(
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let id = BucketId(bucket.id);
-    let found = children::page(view, (id, DirectoryId(row.directory)), after, page_limit(limit), as_of)?;
+    let directory = (id, DirectoryId(row.directory));
+    let found = match only {
+        None => children::page(view, directory, after, page_limit(limit), as_of)?,
+        Some(paths) => children::named(view, directory, (after, page_limit(limit)), paths)?,
+    };
     // All entries are decoded into one row, so that they share its allocations.
     let row = &mut KeyRow::default();
     for (mut name, encoded) in found.rows {

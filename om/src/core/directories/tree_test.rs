@@ -526,6 +526,7 @@ impl Test {
                     limit: limit as u32,
                     bucket: None,
                     brief: false,
+                    only_way: false,
                 };
                 let page = list::keys(store, &address, &request).unwrap();
                 let keys = page.keys.iter().map(|info| (false, info.key.to_vec()));

@@ -1,5 +1,6 @@
 //! Filesystem attributes of keys and directories: mode, owner, group, times and extended attributes.
 
+use ozone_common::acl::Right;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::{EXTENDED_ATTRIBUTES_LENGTH_MAX, EXTENDED_ATTRIBUTES_MAX};
 use ozone_common::{Error, ErrorCode};
@@ -14,6 +15,7 @@ use crate::core::directories::tree::find_file_or_directory;
 use crate::core::keys::condition::key_not_found;
 use crate::core::site;
 use crate::core::transaction::{Tx, empty_response};
+use crate::tables::acl::AclRow;
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
@@ -49,6 +51,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
     if set.requires_enforcement {
         check_enforced(&bucket, address)?;
     }
+    check_not_opened(tx, &bucket, &entry.row, &set)?;
     let attributes = updated_attributes(&entry.row, &set)?;
     let attributes = (attributes != AttributesRow::default()).then_some(attributes);
     if set.modified_ms.is_some() && entry.row.is_directory() {
@@ -87,6 +90,25 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
     let row = if set.owner.is_some() { site::access::changed(tx, &bucket, row) } else { row };
     tx.put_row(id, &entry.location.name, &row)?;
     Ok(empty_response())
+}
+
+/// Refuses a first mode from a Hadoop client that would let the users of a private bucket's native ACL read an entry.
+/// Its shell derives `chmod g+w` from the default mode, whose permission for others is not in force there.
+fn check_not_opened(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, set: &SetAttributes) -> Result<(), Error> {
+    let is_private = tx.settings.acl_enabled && bucket.posix_permissions && !bucket.is_shared() && !row.has_mode();
+    let opens = set.path.is_some() && set.expected_mode.is_none() && set.mode.is_some_and(|mode| mode & 0o004 != 0);
+    let reads = |entry: &&AclRow| entry.name != bucket.owner && entry.gives(Right::Read);
+    let is_new =
+        |entry: &AclRow| !row.acl.iter().filter(reads).any(|own| (own.kind, &own.name) == (entry.kind, &entry.name));
+    if tx.caller.uses_hadoop && is_private && opens && bucket.acl.iter().filter(reads).any(is_new) {
+        let text = format!(
+            "this mode would let all users of the bucket's native ACL read `{}`; add `o-r` to the change, or use \
+             `ozone fs -chmod`",
+            display_path(set)
+        );
+        return Err(Error::new(ErrorCode::PermissionDenied, text));
+    }
+    Ok(())
 }
 
 /// Checks that modes and POSIX ACLs decide on access in the bucket.

@@ -40,6 +40,13 @@ pub(crate) fn bucket_default(view: &dyn Read, bucket: &BucketRow) -> Result<Opti
     Ok(setting::get(view, BucketId(bucket.id), SettingKind::Encryption)?.filter(|document| is_required_by(document)))
 }
 
+/// Returns the SSE-KMS key of a bucket's default encryption. Nothing is written with a malformed default.
+pub(crate) fn default_kms_key(view: &dyn Read, bucket: &BucketRow) -> Result<Option<String>, CoreError> {
+    let default = bucket_default(view, bucket)?.and_then(|document| om::DefaultEncryption::decode(document).ok());
+    let key = default.filter(|default| default.algorithm == "aws:kms").map(|default| default.key);
+    Ok(key.map(|key| if key.is_empty() { ozone_kms::DEFAULT_KEY.to_owned() } else { key }))
+}
+
 /// Where data is about to be committed. This decides what its writer can do after a refusal.
 #[derive(Clone, Copy)]
 pub(crate) enum Destination {

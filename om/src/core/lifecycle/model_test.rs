@@ -131,7 +131,7 @@ impl Test {
         let mut commit = put(self.bucket.clone(), key, "alice", vec![7; length + overhead]);
         let tags = if tag { vec![Pair { name: "t".into(), value: "1".into() }] } else { Vec::new() };
         let encryption = EncryptionRow { overhead: overhead as u64, ..EncryptionRow::default() };
-        let encryption = Some(encryption).filter(|_| overhead != 0);
+        let encryption = (overhead != 0).then_some(encryption);
         commit.object().metadata.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
         self.fixture.run(Command::CommitKey(commit)).unwrap();
         self.push_version(key, self.version(false, length as u64, tag));

@@ -68,7 +68,7 @@ proptest! {
             let (expected, truncated) = model_page(&keys, &prefix, &delimiter, &start, limit);
             let request = om::ListKeys {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), start_after: start.clone().into(),
-                limit: limit as u32, bucket: None, brief: false,
+                limit: limit as u32, bucket: None, brief: false, only_way: false,
             };
             let page = list::keys(&NamespaceView::uncached(&view), &address(&path), &request).unwrap();
             let mut actual: Vec<(bool, Vec<u8>)> = page.keys.iter().map(|info| (false, info.key.to_vec()))

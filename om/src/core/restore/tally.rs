@@ -64,7 +64,7 @@ pub(super) fn add(
     // The undo snapshot keeps the bytes that are replaced, and shared blocks count once. Only inline values are copied.
     let copied = match &change.kind {
         Kind::Put { source, .. } => Some(&source.row),
-        Kind::Update { source, .. } => Some(&source.row).filter(|_| sides.restore.is_versioned()),
+        Kind::Update { source, .. } => sides.restore.is_versioned().then_some(&source.row),
         _ => None,
     };
     let is_move = matches!(change.kind, Kind::Move { .. });

@@ -151,7 +151,7 @@ impl<'a> Walk<'a> {
 
     /// Returns the position after the last stage.
     pub fn position(&self) -> Position {
-        let name = self.stack.iter().skip(1).flat_map(|frame| frame.pair.part.iter().copied().chain([b'/'])).collect();
+        let name = self.stack.iter().skip(1).flat_map(|frame| frame.pair.part.iter().copied().chain(*b"/")).collect();
         Position { index: self.index as u32, name, stage: self.frame().done as u32 }
     }
 

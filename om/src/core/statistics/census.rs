@@ -8,6 +8,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 
 use super::ranking::ranked;
 use crate::core::queries::walk::Walk;
+use crate::core::view::Passage;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::statistics::{Node, Ranking, directory_length};
@@ -22,7 +23,7 @@ pub(super) struct Census {
     pub children: BTreeMap<Bytes, UsageRow>,
     /// The number of small files directly in each directory, by its path.
     pub small_files: BTreeMap<Bytes, u64>,
-    /// Whether the budget ended the walk.
+    /// Whether the budget ended the walk, or it left out a directory that the caller may not list.
     pub is_partial: bool,
 }
 
@@ -72,8 +73,10 @@ impl Census {
                     let contents = usage::get(view, id, child)?;
                     files.subtract(&contents);
                     let child_path = [&path[..], split_u64(key::TABLE, &name)?.1].concat();
-                    if key::get(view, id, &name)?.is_some_and(|row| view.may_enter(&child_path, &row)) {
-                        remaining.push((child_path.into(), child, contents));
+                    match key::get(view, id, &name)?.map(|row| view.passage(&child_path, &row)) {
+                        Some(Passage::Open) => remaining.push((child_path.into(), child, contents)),
+                        Some(Passage::Closed) => census.is_partial |= contents.keys != 0,
+                        Some(Passage::Skipped) | None => {}
                     }
                 }
             }

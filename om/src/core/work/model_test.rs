@@ -215,7 +215,7 @@ impl Run {
                 self.test.bucket.delete_snapshot(&snapshot);
             }
             9 => self.test.bucket.reclaim(),
-            10 | 11 => self.convert(Some(self.any_replication()).filter(|_| self.below(4) != 0)),
+            10 | 11 => self.convert((self.below(4) != 0).then_some(self.any_replication())),
             12 if self.below(2) == 0 => {
                 self.test.cancel();
                 self.conversion = None;

@@ -6,7 +6,7 @@ use ozone_iam::Action as A;
 use ozone_proto::om::v1 as om;
 
 use super::Resource::{Cluster, Volume};
-use super::resource::{acl_object, bucket, bucket_or_volume, restored, usage};
+use super::resource::{acl_object, bucket, bucket_or_volume, key, restored, usage};
 use super::{ITEMS_MAX, NO_LIST};
 use crate::core::access::EXECUTE;
 use crate::core::buckets::link;
@@ -76,6 +76,15 @@ declare! { |r|
             om::SettingKind::Encryption => access::root(&r.address, Right::Read, Access(EXECUTE)),
             _ => access::bucket(&r.address, Right::Read),
         },
+    }
+    ChangeShare = "CHANGE_GRANT", Change, User, key(&r.bucket, &r.share.as_ref().map(|it| Bytes::from(it.path.clone())).unwrap_or_default()), NO_LIST => {
+        s3: needs::bucket(&r.bucket)?.grant(A::PutBucketPolicy, Target::Bucket),
+        native: access::owned_content(&r.bucket),
+    }
+    // The handler admits only the owner, unless a policy allows it.
+    ListHolders = "LIST_ACCESS", SelfCheckedRead, User, bucket(&r.bucket), NO_LIST => {
+        s3: needs::bucket(&r.bucket)?.grant(A::GetBucketPolicy, Target::Bucket),
+        native: access::owned_content(&r.bucket),
     }
     BindRanger = "BIND_RANGER", Change, Admin,
         bucket_or_volume(&Some(om::BucketAddress { volume: r.volume.clone(), bucket: r.bucket.clone() })), NO_LIST => rule_only

@@ -174,7 +174,7 @@ index! {
         SetBucketReplication DeleteBucket PutSetting GetSetting LookupBucket GetUsage GetAcl ChangeAcl CheckAccess
         CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots DiffSnapshots ListSnapshottable
         SetSnapshotSchedule GetSnapshotSchedule StartRestore PlanRestore GetRestore ListRestores CancelRestore
-        BindRanger
+        BindRanger ChangeShare ListHolders
     }
     keys {
         AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead IssueSegmentKeys CommitKey RewriteKey LookupKey

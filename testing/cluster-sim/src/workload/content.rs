@@ -39,7 +39,12 @@ impl Content {
         }
         if self.seed >> 32 == SECRET_TAG {
             let first = MARKER_INTERVAL - 1 - words.start % MARKER_INTERVAL;
-            let marked = bytes.chunks_exact_mut(WORD as usize).skip(first as usize).step_by(MARKER_INTERVAL as usize);
+            let marked = bytes
+                .as_chunks_mut::<{ WORD as usize }>()
+                .0
+                .iter_mut()
+                .skip(first as usize)
+                .step_by(MARKER_INTERVAL as usize);
             marked.for_each(|word| word.copy_from_slice(MARKER.as_bytes()));
         }
         let skipped = (range.start % WORD) as usize;

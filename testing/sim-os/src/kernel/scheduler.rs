@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::context::{self, Context, with};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::link::{QUEUE_DELAY, transfer_time};
 use super::sockets::{Socket, SocketId, State};
@@ -252,7 +252,7 @@ impl Kernel {
             self.network.sockets[id] = None;
         } else {
             // After an orderly shutdown by the peer, reads return the end of the stream and writes fail with `EPIPE`.
-            socket.error = Some(error).filter(|_| !socket.has_received_fin);
+            socket.error = (!socket.has_received_fin).then_some(error);
             (socket.state, socket.sender) = (State::Failed, Sender::default());
             self.notify_socket(id);
         }

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -164,7 +164,7 @@ impl File {
     /// Sends one RPC on a new connection and returns the encoded response. Adds the file's path as field 1 of the
     /// request.
     async fn call(&self, method: &str, request: MessageBuilder) -> Result<Bytes> {
-        let client_id: [u8; 16] = StdRng::from_os_rng().random();
+        let client_id: [u8; 16] = rand::make_rng::<StdRng>().random();
         let frame = |zigzag_id: u64, parts: Vec<u8>| {
             let body = [fields().number(1, 2).number(3, zigzag_id).bytes(4, client_id).delimited(), parts].concat();
             [(body.len() as u32).to_be_bytes().to_vec(), body].concat()

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use ozone_common::config::{ByteSize, TimeSpan};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;

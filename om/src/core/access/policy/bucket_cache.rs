@@ -29,8 +29,12 @@ pub(crate) struct BucketRulesCache {
 }
 
 impl BucketRulesCache {
+    pub fn clear(&self) {
+        self.entries.lock().clear();
+    }
+
     /// Returns the access settings of the bucket `name`, whose row is `bucket`.
-    pub(super) fn get(
+    pub(in crate::core::access) fn get(
         &self,
         view: &dyn Read,
         term: u64,

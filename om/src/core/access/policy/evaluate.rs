@@ -129,6 +129,7 @@ impl<'a> Evaluator<'a> {
         let principal = self.subject.acting();
         let caller = ozone_iam::Caller {
             user: &principal.user,
+            groups: [&own.groups, &principal.groups],
             volume: principal.volume(),
             is_admin: *is_admin,
             is_tenant_admin: principal.is_tenant_admin,
@@ -178,6 +179,16 @@ impl<'a> Evaluator<'a> {
         self.rules().may_reveal(from, to, &self.conditions(Query::default()))
     }
 
+    /// See [`ozone_iam::Evaluator::example_keys`].
+    pub fn example_keys(&self, directory: &[u8]) -> Vec<Vec<u8>> {
+        self.rules().example_keys(directory, &self.conditions(Query::default()))
+    }
+
+    /// Returns the position in the bucket policy of a share that allows `action` on `path`.
+    pub fn share_index(&self, action: Action, path: &[u8]) -> Option<usize> {
+        self.bucket.as_ref()?.access.policy.as_ref()?.index_of(self.rules().share_for(action, path)?)
+    }
+
     /// See [`ozone_iam::Evaluator::needs_allow`].
     pub fn needs_allow(&self, action: Action) -> bool {
         self.rules().needs_allow(action)
@@ -207,7 +218,12 @@ impl<'a> Evaluator<'a> {
         };
         let user = &self.subject.principal.user;
         let resource = resource.trim_end_matches('/');
-        Error::new(ErrorCode::PermissionDenied, format!("user `{user}` may not {operation} `{resource}`: {reason}"))
+        let other = self.rules().action_on_past(*action, target.path());
+        let hint = other.map(|other| format!("; deleted data also needs {other}")).unwrap_or_default();
+        Error::new(
+            ErrorCode::PermissionDenied,
+            format!("user `{user}` may not {operation} `{resource}`: {reason}{hint}"),
+        )
     }
 
     /// Evaluates one action. Fails if the public access block forbids it, or if it covers a tree that cannot be evaluated.
@@ -328,7 +344,7 @@ impl<'a> Evaluator<'a> {
         if best == Verdict::Allowed {
             return Ok(best);
         }
-        let below = self.rules().example_keys(path, &self.conditions(Query::default()));
+        let below = self.example_keys(path);
         for key in [path.to_vec()].into_iter().chain(below) {
             for action in [Action::GetObject, Action::PutObject, Action::DeleteObject] {
                 best = best.max(self.decide(action, Query::key(&key, None))?);
@@ -424,7 +440,7 @@ impl<'a> Evaluator<'a> {
                     );
                     return Err(self.refuse(need, &reason).into());
                 }
-                let existing = Some(&row).filter(|_| action != Action::PutObject);
+                let existing = (action != Action::PutObject).then_some(&row);
                 verdict = verdict.min(self.decide_with(action, Query::key(&path, existing), original.as_ref()));
                 if matches!(verdict, Verdict::Denied(_)) {
                     return Ok(verdict);

@@ -180,10 +180,7 @@ impl Actor {
 
     /// Takes `length` bytes from the budget if it has that many.
     fn can_afford(&self, length: u64) -> bool {
-        self.shared
-            .bytes_left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(length))
-            .is_ok()
+        self.shared.bytes_left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(length)).is_ok()
     }
 
     /// Returns the time until the planned end of the workload.

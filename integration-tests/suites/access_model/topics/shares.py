@@ -1,0 +1,163 @@
+"""A grant gives its users exactly its permissions at its path, on every protocol and whatever the modes."""
+
+import json
+import re
+from dataclasses import replace
+from urllib.parse import quote
+
+from suites.access_model.model import FILESYSTEMS, Group, Statement, User
+from suites.access_model.modes import parent
+from suites.access_model.protocols import PROTOCOLS
+from suites.access_model.topics.topic import Topic, inline
+
+FOLDERS = ["", "a/", "a/b/", "a/b/c/", "ab/", "d/"]
+FILES = [f"{folder}{name}" for folder in FOLDERS for name in ("f", "ff")]
+# The permissions that an operation needs on its key, and on its target.
+NEEDS = {
+    "read": ("r", ""),
+    "write": ("w", ""),
+    "multipart": ("w", ""),
+    "delete": ("w", ""),
+    "tag": ("w", ""),
+    "set_times": ("w", ""),
+    "make_directory": ("w", ""),
+    "copy": ("r", "w"),
+    "rename": ("rw", "w"),
+}
+CHANGES, REQUESTS = 7, 60
+
+
+def covers(path: str, key: str) -> bool:
+    return key.startswith(path) if path in FOLDERS else key == path
+
+
+class Shares(Topic):
+    def create(self) -> None:
+        self.group, self.is_tree = Group(f"{self.name}-team", []), self.chance(0.6)
+        self.groups, self.buckets, self.others = [self.group], [], self.users[1:]
+        self.others[0].groups = self.others[1].groups = [self.group]
+        # A grant also reaches a user whom identity policies restrict.
+        self.others[1].policy = [Statement("Allow", ("GetObject",), ("elsewhere/*",))]
+        self.testbed.create(self)
+        layout = "FILE_SYSTEM_OPTIMIZED" if self.is_tree else "OBJECT_STORE"
+        properties = {"owner": self.owner.name, "layout": layout, "inline": "INLINE_POLICY_ALWAYS"}
+        self.testbed.om.call("CreateBucket", address=self.address, create_volume=True, **properties)
+        self.files, self.grants = set(FILES), {}
+        for key in FILES:
+            self.native(self.owner, "CommitKey", key=key.encode(), **inline(b"data"))
+        for key in FOLDERS[1:] if self.is_tree else []:
+            self.native(self.owner, "SetAttributes", path=key.encode(), mode=self.random.choice([0o700, 0o755, 0o777]))
+        for key in self.random.sample(FILES, 6) if self.is_tree else []:
+            self.native(self.owner, "SetAttributes", path=key.encode(), mode=self.random.choice([0o600, 0o644]))
+        self.native(self.owner, "CreateSnapshot", name="old")
+        self.change_grants(revokes=0.1)
+
+    def run(self) -> None:
+        self.send_requests()
+        self.change_grants(revokes=0.6)
+
+    def finish(self) -> None:
+        self.send_requests()
+
+    def change_grants(self, revokes: float) -> None:
+        for _ in range(CHANGES):
+            holder, path = self.random.choice([*self.others, self.group]), self.random.choice(FOLDERS[1:] * 2 + [""])
+            path = "a/b/f" if self.chance(0.15) and "a/b/f" in self.files else path
+            permissions, revoke = self.random.choice(["r", "rw", "rw", "w"]), self.chance(revokes)
+            typed = path.removesuffix("/") if self.chance(0.5) else path
+            share = {"name": holder.name, "group": holder is self.group, "path": typed}
+            share |= {"read": "r" in permissions, "write": "w" in permissions}
+            self.native(self.owner, "ChangeShare", share=share, revoke=revoke)
+            if not revoke:
+                self.grants[holder.name, path] = set(permissions)
+            for name, below in self.grants if revoke else []:
+                if name == holder.name and covers(path, below):
+                    self.grants[name, below] -= set(permissions)
+
+    def held(self, user: User) -> list[tuple[str, set[str]]]:
+        names = [user.name, *user.group_names]
+        return [(path, given) for (name, path), given in self.grants.items() if name in names and given]
+
+    def has(self, user: User, permissions: str, key: str) -> bool:
+        return set(permissions) <= {it for path, given in self.held(user) if covers(path, key) for it in given}
+
+    def send_requests(self) -> None:
+        for _ in range(REQUESTS):
+            user = self.random.choice(self.others)
+            protocols = [name for name in PROTOCOLS if self.is_tree or name not in FILESYSTEMS]
+            check = self.random.choice([self.check_operation] * 3 + [self.check_listing, self.check_past])
+            check(user, self.random.choice(protocols))
+        for path in self.random.sample(FOLDERS + sorted(self.files), 3):
+            self.check_holders(path)
+        for user in self.others:
+            body = self.testbed.clients["s3"].call_path(self.testbed.logins[user.name].key, "GET", "/")
+            self.compare("ListBuckets", f"<Name>{self.bucket.name}<".encode() in body, bool(self.held(user)), user.name)
+
+    def send(self, _: User, request) -> bool:
+        self.testbed.send(request)
+        return True
+
+    def check_operation(self, user: User, protocol: str) -> None:
+        operation = self.random.choice([name for name in NEEDS if hasattr(PROTOCOLS[protocol], name)])
+        key, new = self.random.choice(sorted(self.files)), f"{self.random.choice(FOLDERS)}{self.marker().hex()}"
+        # Each folder keeps a file, and so stays.
+        if operation in ("delete", "rename") and key.endswith("ff"):
+            return
+        if operation == "make_directory" or (operation in ("write", "multipart") and self.chance(0.5)):
+            key = new
+        on_key, on_target = NEEDS[operation]
+        expected = self.has(user, on_key, key) and self.has(user, on_target, new)
+        request = replace(self.request(protocol, user, operation, key), target=new, data=b"data")
+        verdict = self.testbed.ask_tester(request)
+        self.check(verdict is None or verdict.allowed == expected, "the tester disagrees", request, verdict)
+        if self.decide(f"{operation} over {protocol}", expected, self.send, user, request):
+            if operation == "make_directory":
+                self.native(self.admin, "DeletePath", path=key.encode())
+            elif operation in ("delete", "rename"):
+                self.files.remove(key)
+            else:
+                self.files.add(key)
+            self.files |= {new} if on_target else set()
+
+    def check_past(self, user: User, protocol: str) -> None:
+        request = self.request(protocol, user, "read", f".snapshot/old/{self.random.choice(FILES)}")
+        self.decide(f"a read in a snapshot over {protocol}", False, self.send, user, request)
+
+    def check_listing(self, user: User, protocol: str) -> None:
+        folder, protocol = self.random.choice(FOLDERS), "webhdfs" if protocol == "hdfs" else protocol
+        is_whole, entries = self.has(user, "r", folder), self.files | set(FOLDERS[1:])
+        paths = [path for path, given in self.held(user) if path in FOLDERS or "r" in given]
+        children = {entry for entry in {*entries, *paths} if entry and parent(entry) == folder}
+        way = {child for child in children if any(covers(child, path) for path in paths)}
+        expected = (children if is_whole else way) & entries
+        listed = self.decide(f"a listing over {protocol}", is_whole or bool(way), self.entries, user, protocol, folder)
+        self.check(listed in (None, expected), "a listing has other entries", user.name, protocol, folder, listed)
+        query = f"list-type=2&prefix={quote(folder, safe='')}"
+        self.decide("a recursive listing", is_whole, self.s3, user, "GET", "", query)
+
+    def entries(self, user: User, protocol: str, folder: str) -> set[str]:
+        request, login = self.request(protocol, user, key=folder), self.testbed.logins[user.name]
+        if protocol == "s3":
+            body = self.s3(user, "GET", "", f"delimiter=%2F&list-type=2&prefix={quote(folder, safe='')}").decode()
+            names = re.findall(r"<(?:Key|CommonPrefixes><Prefix)>(.*?)<", body)
+        elif protocol == "grpc":
+            page = self.native(user, "ListKeys", prefix=folder.encode(), delimiter=b"/")
+            names = [name.decode() for name in [*(info.key for info in page.keys), *page.common_prefixes]]
+        elif protocol == "console":
+            page = json.loads(self.testbed.clients[protocol].call(request, login, "GET", "objects", prefix=folder))
+            names = [entry["key"] for entry in page["items"]]
+        else:
+            page = json.loads(self.testbed.clients[protocol].call(request, login, "GET", "LISTSTATUS"))
+            statuses = page["FileStatuses"]["FileStatus"]
+            names = [folder + it["pathSuffix"] + "/" * (it["type"] == "DIRECTORY") for it in statuses]
+        return set(names) - {folder}
+
+    def check_holders(self, path: str) -> None:
+        """`grants` names exactly the users who can read or write a path, and those who can in a part of it."""
+        for user in self.others:
+            holders = self.native(self.owner, "ListHolders", path=path, name=user.name).holders
+            for letter, field in (("r", "read"), ("w", "write")):
+                parts = [it.in_part for it in holders if it.allowed and getattr(it, field)]
+                is_below = any(covers(path, below) and letter in given for below, given in self.held(user))
+                expected = [False] if self.has(user, letter, path) else [True] * is_below
+                self.check(parts == expected, "`grants` disagrees", user.name, path, field, holders, self.grants)

@@ -1,0 +1,176 @@
+//! Tests of shares: who may make them, and that they give nothing beyond their path.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use ozone_common::ErrorCode;
+use ozone_iam::{Share, with_shares};
+use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op, om_response::Op as Reply};
+
+use super::fuzz_test::samples;
+use super::policy_test::{Lake, at, bytes, get, lake, put, remove, rename, setting, statement};
+use super::service_test::address;
+use crate::prepare::operations::classify;
+use crate::tables::LAYOUT_FLOOR;
+
+fn change(bucket: Option<om::BucketAddress>, name: &str, path: &str, permissions: &str, revoke: bool) -> Op {
+    let (read, write) = (permissions.contains('r'), permissions.contains('w'));
+    let share = Some(om::Share { name: name.into(), group: false, path: path.into(), read, write });
+    Op::ChangeShare(om::ChangeShare { bucket, share, revoke })
+}
+
+fn grant(name: &str, path: &str, permissions: &str) -> Op {
+    change(lake(), name, path, permissions, false)
+}
+
+fn chmod(path: &str, mode: u32) -> Op {
+    Op::SetAttributes(om::SetAttributes { bucket: lake(), path: bytes(path), mode: Some(mode), ..Default::default() })
+}
+
+async fn lake_with_modes(root: Option<u32>, modes: &[(&str, u32)]) -> Lake {
+    let lake = Lake::new(true).await;
+    lake.enforce_modes(root).await;
+    lake.expect("alice", modes.iter().map(|(path, mode)| (chmod(path, *mode), true))).await;
+    lake
+}
+
+#[tokio::test]
+async fn a_share_changes_no_operation_on_another_path() {
+    let lake = Lake::without_bucket(true);
+    lake.create(address(), None).await;
+    let commit = om::CommitKey { bucket: address(), key: "cat.jpg".into(), ..Default::default() };
+    lake.expect("alice", [Op::CommitKey(commit), change(address(), "bob", "his/", "rw", false)].map(|op| (op, true)))
+        .await;
+    let mut changed = BTreeSet::new();
+    for op in samples().into_iter().filter(|op| format!("{op:?}").contains("\"photos\"")) {
+        let is_refused =
+            async |user| lake.run(user, op.clone()).await.is_err_and(|error| error.code == ErrorCode::PermissionDenied);
+        if is_refused("eve").await && !is_refused("bob").await {
+            assert!(!format!("{:?}", lake.run("bob", op.clone()).await).contains("cat.jpg"), "{op:?}");
+            changed.insert(classify(&op).0.name());
+        }
+    }
+    // These concern the bucket as a whole, the way to the share, or a lease that does not exist.
+    let expected = [
+        "GET_BUCKET_WORK",
+        "INFO_BUCKET",
+        "ISSUE_SEGMENT_KEYS",
+        "LIST_KEYS",
+        "LIST_STATUS",
+        "RESUME_FILE",
+        "SYNC_FILE",
+    ];
+    assert_eq!(Vec::from_iter(changed), expected);
+}
+
+#[tokio::test]
+async fn a_share_overrides_modes_only_at_its_path_and_for_its_permissions() {
+    let modes = [("data", 0o700), ("data/secret", 0o700), ("data/secret/pay", 0o600), ("data/b", 0o600)];
+    let lake = lake_with_modes(None, &modes).await;
+    lake.attach("bob", false, &[statement("Allow", "*", "*")]).await;
+    let snapshot = Op::CreateSnapshot(om::CreateSnapshot { bucket: self::lake(), name: "s".into() });
+    lake.expect("alice", [(snapshot, true), (grant("bob", "data/secret", "r"), true)]).await;
+    let refused = [
+        get("data/b"),
+        get(".snapshot/s/data/secret/pay"),
+        put("data/secret/new"),
+        remove("data/secret/pay", false),
+        chmod("data/secret/pay", 0o644),
+    ];
+    lake.expect("bob", refused.map(|op| (op, false)).into_iter().chain([(get("data/secret/pay"), true)])).await;
+    lake.expect("alice", [(grant("bob", "data/secret", "w"), true)]).await;
+    let steps = [
+        (get("data/secret/pay"), false),
+        (chmod("data/secret/pay", 0o644), false),
+        (put("data/secret/new"), true),
+        (put("data/new"), false),
+        (remove("data/secret", false), true),
+        // A file with the folder's name is not shared.
+        (put("data/secret"), false),
+    ];
+    lake.expect("bob", steps).await;
+}
+
+#[tokio::test]
+async fn no_move_brings_an_unreadable_file_into_a_share() {
+    let modes = [("data", 0o777), ("open", 0o777), ("data/secret", 0o777), ("data/secret/pay", 0o600)];
+    let lake = lake_with_modes(Some(0o777), &modes).await;
+    lake.expect("alice", [(grant("eve", "open/", "r"), true), (grant("eve", "new/secret/", "r"), true)]).await;
+    let moves = [
+        ("data/secret/pay", "open/pay", false),
+        ("data/secret", "open/secret", false),
+        ("data", "new", false),
+        ("data/b", "open/b", true),
+        ("data/secret", "data/other", true),
+    ];
+    lake.expect("bob", moves.map(|(from, to, is_allowed)| (rename(from, to), is_allowed))).await;
+}
+
+#[tokio::test]
+async fn a_permission_to_change_the_policy_adds_no_share() {
+    let lake = lake_with_modes(None, &[]).await;
+    lake.attach("bob", false, &[statement("Allow", "*", "*")]).await;
+    lake.expect("alice", [(grant("eve", "data/", "rw"), true)]).await;
+    let policy = |name: &str, path: &str| {
+        let share = Share { name: name.into(), path: path.into(), read: true, ..Share::default() };
+        setting(SettingKind::Policy, with_shares(None, "lake", &[share]).unwrap().unwrap().into_bytes())
+    };
+    let steps = [
+        (grant("bob", "data/", "r"), false),
+        (policy("bob", "data/"), false),
+        (policy("eve", ""), false),
+        (policy("eve", "data/"), true),
+        (change(self::lake(), "eve", "", "rw", true), true),
+    ];
+    lake.expect("bob", steps).await;
+    lake.expect("eve", [(get("data/b"), false), (grant("eve", "", "r"), false)]).await;
+}
+
+#[tokio::test]
+async fn only_who_controls_a_volume_shares_past_its_acl_and_that_opens_no_other_bucket() {
+    let lake = Lake::without_bucket(true);
+    let volume = om::CreateVolume { volume: "team".into(), ..Default::default() };
+    let object = Some(om::AclObject { volume: "team".into(), ..Default::default() });
+    let acl = om::ChangeAcl { object, mode: om::AclMode::Add as i32, entries: vec!["user:alice:r".into()] };
+    lake.expect("root", [(Op::CreateVolume(volume), true), (Op::ChangeAcl(acl), true)]).await;
+    let status = |name| Op::GetStatus(om::GetStatus { bucket: at("team", name), ..Default::default() });
+    for name in ["files", "open"] {
+        lake.create(at("team", name), None).await;
+    }
+    let open = om::SetAttributes { bucket: at("team", "open"), mode: Some(0o755), ..Default::default() };
+    let share = || change(at("team", "files"), "bob", "a/", "r", false);
+    lake.expect("alice", [(Op::SetAttributes(open), true), (share(), false)]).await;
+    lake.expect("root", [(share(), true)]).await;
+    lake.expect("bob", [(status("files"), true), (status("open"), false)]).await;
+    lake.expect("alice", [(change(at("team", "files"), "bob", "a", "r", true), true)]).await;
+    lake.expect("bob", [(status("files"), false)]).await;
+}
+
+#[tokio::test]
+async fn limits_and_the_past_are_refused() {
+    let lake = Lake::new(true).await;
+    let code = async |op| lake.run("alice", op).await.err().map(|error| error.code);
+    for path in [".snapshot", "a/.snapshot/s", ".Trash/bob"] {
+        assert_eq!(code(grant("bob", path, "r")).await, Some(ErrorCode::InvalidArgument), "{path}");
+    }
+    let mut count = 0;
+    while code(grant(&format!("user-{count}"), "projects/shared/", "rw")).await.is_none() {
+        count += 1;
+    }
+    assert!((130..200).contains(&count), "{count}");
+    assert_eq!(code(grant("one-more", "projects/shared/", "rw")).await, Some(ErrorCode::TooLarge));
+    lake.0.om.shared.log.layout.store(LAYOUT_FLOOR, Ordering::SeqCst);
+    assert_eq!(code(grant("bob", "", "r")).await, Some(ErrorCode::NotSupported));
+}
+
+#[tokio::test]
+async fn a_list_of_holders_says_when_it_is_incomplete() {
+    let lake = Lake::new(true).await;
+    let list = || Op::ListHolders(om::ListHolders { bucket: self::lake(), ..Default::default() });
+    for count in 0..=21 {
+        let Ok(Reply::AccessList(found)) = lake.run("alice", list()).await else { panic!() };
+        assert_eq!(found.truncated, count == 21);
+        lake.change_identity(&format!("group-{count}"), true, om::IdentityChange::AttachPolicy, "readonly").await;
+    }
+    lake.expect("bob", [(list(), false)]).await;
+}
