@@ -95,9 +95,11 @@ impl IpRange {
         if first.parse().is_ok_and(|address| java_text(address) == first) {
             return if is_prefix { Self::Prefix(text[..=start.len()].into()) } else { Self::Exact(first.into()) };
         }
-        unsupported.push(format!("the `ip-range` `{value}`, which Ranger matches with no address"));
         let address = || text.trim().parse().ok().map(|address: IpAddr| IpNet::from(address));
-        text.trim().parse().ok().or_else(address).map_or(Self::Unreadable, Self::Network)
+        let network = text.trim().parse().ok().or_else(address);
+        let scope = if network.is_some() { ", for clients inside it" } else { "" };
+        unsupported.push(format!("the `ip-range` `{value}`, which Ranger matches with no address{scope}"));
+        network.map_or(Self::Unreadable, Self::Network)
     }
 
     /// `text` is the [`java_text`] of `address`.

@@ -10,6 +10,11 @@ use crate::truth::Truth;
 use crate::{Decision, Engine, Outcome, Request};
 
 impl Engine {
+    /// Returns false only if no policy denies `access` to anybody.
+    pub fn may_deny(&self, access: crate::Access) -> bool {
+        self.deniable_bits & access.bit() != 0
+    }
+
     /// Decides a request. The highest priority wins, and within one priority a deny.
     pub fn decide(&self, request: &Request<'_>) -> Decision<'_> {
         let Some(target) = Target::new(request, self.kind, &self.definition) else {

@@ -75,6 +75,8 @@ pub struct Engine {
     super_users: principals::Names,
     super_groups: principals::Names,
     policies: Vec<policy::Policy>,
+    /// The bits of the access types that any policy can deny.
+    deniable_bits: u8,
     /// Indexes into `policies`, by resource.
     by_resource: table::Table<usize>,
     /// Indexes into `policies`, by the name of a tag.

@@ -62,6 +62,7 @@ impl Engine {
                 roles: roles.and_then(|roles| roles.role_version).unwrap_or(-1),
                 tags: tags.as_ref().map_or(-1, |tags| tags.version),
             },
+            deniable_bits: policies.iter().fold(0, |bits, policy| bits | policy.deniable_bits()),
             by_principal: RowsByPrincipal::new(&policies, &by_resource),
             by_resource: Table::new(by_resource),
             by_tag: Table::new(by_tag),

@@ -140,6 +140,12 @@ impl Policy {
         (!is_open).then_some(numbers)
     }
 
+    /// Returns the bits of the access types that the policy can deny.
+    pub(crate) fn deniable_bits(&self) -> u8 {
+        let denies = self.items.iter().filter(|item| item.part == Part::Deny);
+        denies.fold(if self.denies_all_else { u8::MAX } else { 0 }, |bits, item| bits | item.access_bits)
+    }
+
     /// Returns the policy's outcome for a resource. `applies` is whether the policy is active and names the resource.
     pub(crate) fn outcome(&self, subject: &Subject<'_>, applies: Truth, is_owner: Truth, tag: Option<&Tag>) -> Outcome {
         if applies == Truth::No {

@@ -395,7 +395,8 @@ pub(crate) async fn serve_website<B: Backend>(
 /// Returns the headers that identify an error if the body is an error document or absent.
 fn error_headers(error: &S3Error) -> HeaderMap {
     let fields = [("x-amz-error-code", error.code.name()), ("x-amz-error-message", &*error.message)];
-    let header = |(name, text)| Some((HeaderName::from_static(name), HeaderValue::from_bytes(text.as_bytes()).ok()?));
+    let header =
+        |(name, text): (_, &str)| Some((HeaderName::from_static(name), HeaderValue::from_bytes(text.as_bytes()).ok()?));
     fields.into_iter().filter_map(header).collect()
 }
 

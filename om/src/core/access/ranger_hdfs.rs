@@ -164,6 +164,9 @@ impl<'a> Permissions<'a> {
 
     /// Checks that no policy denies execute on the innermost directory of a path.
     pub(super) fn check_traversal(&self, ranger: &Ranger<'a>, resolved: &Resolved<'_>) -> Result<(), CoreError> {
+        if !ranger.may_deny(Access::Execute) {
+            return Ok(());
+        }
         let (row, path) = match (&resolved.entry, resolved.ancestors.last()) {
             (Some(row), _) if row.is_directory() => (row, resolved.display_entry()),
             (_, Some(ancestor)) => (&ancestor.row, resolved.display_ancestor()),

@@ -22,7 +22,7 @@ use crate::core::command::{Address, Caller};
 use crate::core::directories::original::{self, is_deleter};
 use crate::core::identity::tenant;
 use crate::core::queries::walk::Walk;
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, NamespaceView, find_bucket};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 use crate::tables::{ranger, site};
@@ -48,7 +48,6 @@ struct BoundBucket {
     address: Address,
     binding: RangerBinding,
     has_directories: bool,
-    row: BucketRow,
 }
 
 /// The outcome of one access, with the name and the policy that decided it.
@@ -125,13 +124,17 @@ impl<'a> Ranger<'a> {
             address: address.clone(),
             binding: binding.clone(),
             has_directories: bucket.layout() == Layout::FileSystemOptimized,
-            row: bucket.clone(),
         });
         Ok(Some(Self { view, caller, call, engine, digest, bucket }))
     }
 
     pub fn kind(&self) -> Kind {
         self.engine.kind()
+    }
+
+    /// See [`Engine::may_deny`].
+    pub fn may_deny(&self, access: Access) -> bool {
+        self.engine.may_deny(access)
     }
 
     /// Returns whether modes decide what no policy does.
@@ -150,10 +153,11 @@ impl<'a> Ranger<'a> {
     /// Returns the original of a path in the trash, if that matters for `access`. A move to the trash writes there, and
     /// must not need the permission to write the original path.
     fn original(&self, path: &[u8], access: Access) -> Result<Option<Original>, CoreError> {
-        if is_write(access) {
+        if is_write(access) || !original::may_be_in_trash(path) {
             return Ok(None);
         }
-        original::of(self.view, (self.address(), &self.bucket.row), path, |trash| is_deleter(self.caller, trash))
+        let bucket = find_bucket(self.view, self.address())?;
+        original::of(self.view, (self.address(), &bucket), path, |trash| is_deleter(self.caller, trash))
     }
 
     /// Returns the path that the policies of an `hdfs` service use.
