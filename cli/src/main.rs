@@ -314,6 +314,10 @@ impl Program {
 }
 
 fn main() -> ExitCode {
+    // To keep huge pages out of its heap, mimalloc disables them for the process. Payload buffers need them.
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(false) {
+        print_stderr(format_args!("warning: cannot enable transparent huge pages: {error}"));
+    }
     ozone_server::set_version(version::BUILD);
     let words: Vec<OsString> = std::env::args_os().collect();
     match words.first().and_then(|invoked_as| Path::new(invoked_as).file_name()) {

@@ -7,6 +7,7 @@ use clap::Args;
 use ozone_client::fs::acl::{AclEntry, Kind};
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
+use ozone_client::fs::{Creation, Inode};
 use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::name::POSIX_ACL;
 
@@ -64,9 +65,12 @@ impl CopyArgs {
     }
 
     async fn copy(&self, shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
-        let status = shell.fs.status(&shell.context(), from).await?;
+        let Inode { mut status, base_mode, .. } = shell.fs.inode(&shell.context(), from).await?;
+        // The displayed mode of a private object would admit more users to the copy than to the object.
+        let base_mode = base_mode.filter(|_| self.preserve.as_ref().is_some_and(|it| it.contains(['p', 'a'])));
+        status.mode = base_mode.unwrap_or(status.mode);
         if status.is_directory {
-            shell.fs.make_directory(&shell.context(), to, 0o777, true).await?;
+            shell.fs.make_directory(&shell.context(), to, base_mode.unwrap_or(0o777), true).await?;
             let mut queue = Queue::new(&self.tuning);
             for_each_entry(shell, from, async |entry| {
                 let from = from.join(&entry.name)?;
@@ -77,7 +81,8 @@ impl CopyArgs {
             queue.run().await?;
         } else {
             let _turn = self.tuning.turn().await?;
-            copy_file(shell, from, to, self.force).await?;
+            let options = create_options(self.force);
+            copy_file(shell, from, to, Creation { mode: base_mode.unwrap_or(options.mode), ..options }).await?;
         }
         let Some(letters) = &self.preserve else { return Ok(()) };
         Ok(shell.preserve(is_bucket_root(from), to, preserved(&status, letters)).await?)
@@ -118,11 +123,11 @@ fn is_within(location: &ResolvedPath, ancestor: &ResolvedPath) -> bool {
     }
 }
 
-async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, force: bool) -> Result<()> {
-    let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
+async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, options: Creation) -> Result<()> {
+    let mut writer = shell.fs.begin(&shell.context(), to, options).await?;
     let (_, mut reader) = shell.fs.open(&shell.context(), from, 0, None).await?;
     let length = reader.as_ref().map_or(0, |reader| reader.remaining());
-    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), Some(length)).await?;
+    let mut upload = shell.fs.admit(&shell.context(), to, options, Some(length)).await?;
     while let Some(reader) = &mut reader
         && let Some(bytes) = reader.next().await?
     {
@@ -130,7 +135,7 @@ async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, forc
     }
     writer.renew(&shell.context());
     let written = writer.finish().await?;
-    let committed = shell.fs.finish(&shell.context(), to, create_options(force), written).await;
+    let committed = shell.fs.finish(&shell.context(), to, options, written).await;
     upload.finish(committed.as_ref().err());
     Ok(committed?)
 }

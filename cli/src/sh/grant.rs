@@ -122,6 +122,12 @@ impl Target {
     }
 }
 
+fn warn_if_sampled(list: &om::AccessList) {
+    if list.is_sampled {
+        print_stderr("warning: the folder is too large to examine all owners, modes and ACLs; name its subfolders too");
+    }
+}
+
 fn operations(list: bool, read: bool, write: bool) -> String {
     let names = [(list, "list"), (read, "read"), (write, "write")];
     Vec::from_iter(names.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))).join(", ")
@@ -196,6 +202,7 @@ impl ChangeArgs {
                 print_stderr(format_args!("warning: O3 stores no {who}; check the name, unless a directory has it"));
             }
             if revoke {
+                warn_if_sampled(&list);
                 let remaining = describe(list.holders.iter().filter(|it| it.allowed), &share);
                 if !remaining.is_empty() {
                     bail!("{who} can still {} at `{path}`; see `ozone sh bucket grants`", remaining.join(" and "));
@@ -247,12 +254,13 @@ fn show_access(address: &Address, cluster: &ClusterArgs, output: Output) -> Resu
             if json.grants.is_empty() {
                 table
             } else {
-                format!("{table}\n\n{}", grant_table(&json.grants, "GRANTED TO"))
+                format!("{}\n\n{}", table.trim_end(), grant_table(&json.grants, "GRANTED TO"))
             }
         })?;
         if list.is_missing {
             print_stderr(format_args!("warning: the folder `{}` has no files", json.path));
         }
+        warn_if_sampled(&list);
         if list.is_bound {
             print_stderr("warning: Ranger may also admit users and groups that O3 does not store");
         }

@@ -54,6 +54,9 @@ def test_a_group_works_in_a_shared_folder_until_it_is_revoked(testbed, layout):
     assert buckets(bob) == [bucket]
     bob.client.head_bucket(Bucket=bucket)
     assert not any(can_read(client, bucket, key) for client in (bob, shell) for key in ("top", "2026/q3/old"))
+    bob.write(bucket, "2026/q4/own", DATA)
+    batch = bob.client.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "top"}, {"Key": "2026/q4/own"}]})
+    assert [[it["Key"] for it in batch[part]] for part in ("Errors", "Deleted")] == [["top"], ["2026/q4/own"]]
     filesystem = pyarrow.fs.S3FileSystem(
         access_key=keys["AWS_ACCESS_KEY_ID"],
         secret_key=keys["AWS_SECRET_ACCESS_KEY"],
@@ -81,7 +84,8 @@ def test_a_group_works_in_a_shared_folder_until_it_is_revoked(testbed, layout):
     assert access(owner, f"/s3v/{bucket}")[user] == ("list read write", "grant", True)
     assert access(owner, f"/s3v/{bucket}/top") == {name: ("read write", *rest) for name, (_, *rest) in own.items()}
     assert_failed(shell.attempt("sh", "bucket", "grants", folder), "only its owner")
-    assert_failed(owner.attempt("sh", "bucket", "revoke", folder, "--user", user), "can still list, read, write (grant)")
+    revoked = owner.attempt("sh", "bucket", "revoke", folder, "--user", user)
+    assert_failed(revoked, "can still list, read, write (grant)")
     output(owner.attempt("sh", "bucket", "revoke", f"/s3v/{bucket}", "--group", f"team {layout}"))
     wait_for("the grant has ended", lambda: not can_read(bob, bucket, "2026/q4/sales"))
     assert not can_read(shell, bucket, "2026/q4/sales") and buckets(bob) == []
@@ -91,9 +95,10 @@ def test_the_commands_name_what_other_rules_change(testbed):
     owner, s3 = new_bucket(testbed, "site", "OBS")
     testbed.access_key("eve")
     statement = {"Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::site/2026/q3/*"}
-    denial = {"Effect": "Deny", "Principal": {"AWS": "eve"}, "Action": "s3:PutObject", "Resource": "arn:aws:s3:::site/*"}
+    denial = {"Principal": {"AWS": "eve"}, "Action": "s3:PutObject", "Resource": "arn:aws:s3:::site/*"}
+    statements = [statement | {"Effect": "Allow"}, denial | {"Effect": "Deny"}]
     s3.client.delete_public_access_block(Bucket="site")
-    s3.client.put_bucket_policy(Bucket="site", Policy=json.dumps({"Statement": [statement | {"Effect": "Allow"}, denial]}))
+    s3.client.put_bucket_policy(Bucket="site", Policy=json.dumps({"Statement": statements}))
     assert access(owner, "/s3v/site")["the public"] == ("read", "bucket policy", True)
     assert "the public" not in access(owner, "/s3v/site/2026/q4")
 
@@ -118,3 +123,5 @@ def test_hadoops_relative_chmod_opens_no_object_to_the_buckets_acl(testbed):
         hdfs.set_mode("closed", "top", 0o664)
     hdfs.set_mode("closed", "top", 0o660)
     assert not can_read(carol, "closed", "top")
+    output(owner.attempt("fs", "-cp", "-p", "/s3v/closed/2026/q3/old", "/s3v/closed/copy"))
+    assert not can_read(carol, "closed", "copy")

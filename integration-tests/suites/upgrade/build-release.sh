@@ -18,6 +18,8 @@ if [ ! -e "$release/SHA256SUMS" ]; then
     cargo --version >/dev/null 2>&1 || rustup toolchain install >&2
     cargo build --locked --quiet -p ozone-cli
     install -D "$ROCKSDB_LIB_DIR/librocksdb.so" "$work/target/lib/librocksdb.so"
-    cargo xtask dist --only deb --programs "$work/target/debug" --out "$release" >&2
+    # The package depends on Debian's libraries, also if the host prefers those of another compiler.
+    LD_LIBRARY_PATH=/usr/lib/$(dpkg-architecture -qDEB_HOST_MULTIARCH) \
+        cargo xtask dist --only deb --programs "$work/target/debug" --out "$release" >&2
 fi
 echo "$release"

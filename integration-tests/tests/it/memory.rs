@@ -18,6 +18,9 @@ const PEAK_MAX_KIB: u64 = 256 << 10;
 #[test]
 fn large_object_uses_little_gateway_memory() {
     let cluster = Cluster::start(Options::processes());
+    // The allocator must not keep huge pages from the payload buffers.
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid("s3g"))).unwrap();
+    assert!(!status.contains("THP_enabled:\t0"), "{status}");
     run(&mut aws(&cluster, ["s3", "mb", "s3://large"]));
     let long = std::env::var_os("OZONE_TEST_LONG").is_some();
     let length = if long { OBJECT_LONG_MIB } else { OBJECT_MIB } << 20;

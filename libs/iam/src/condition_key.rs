@@ -75,7 +75,9 @@ pub enum ConditionKey {
     /// A key to which AWS can give a value in a request of this server, but O3 cannot. A new policy is refused if the
     /// absence of the key would grant access.
     Unavailable(String),
-    /// `aws:ViaAWSService` and similar keys: always `false`.
+    /// `aws:ViaAWSService`: whether S3 uses an SSE-KMS key for the requester.
+    ViaService,
+    /// `aws:PrincipalIsAWSService` and similar keys: always `false`.
     AlwaysFalse,
 }
 
@@ -182,9 +184,8 @@ impl ConditionKey {
             "s3:requestobjecttagkeys" => Self::RequestTagNames,
             "aws:tagkeys" => Self::NewBucketTagNames,
             "aws:federatedprovider" | "aws:sourceidentity" => Self::Unavailable(name.to_owned()),
-            "aws:viaawsservice" | "aws:principalisawsservice" | "aws:viaawsmcpservice" | "aws:ismcpserviceaction" => {
-                Self::AlwaysFalse
-            }
+            "aws:viaawsservice" => Self::ViaService,
+            "aws:principalisawsservice" | "aws:viaawsmcpservice" | "aws:ismcpserviceaction" => Self::AlwaysFalse,
             _ if ALWAYS_ABSENT_KEYS.split(' ').any(|key| key.eq_ignore_ascii_case(name)) => Self::AlwaysAbsent(lower),
             _ => return Err(PolicyError::new(format!("unknown condition key `{name}`"))),
         })

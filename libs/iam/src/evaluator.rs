@@ -369,7 +369,13 @@ impl<'a> Evaluator<'a> {
         // A `Deny` may happen to match the keys that one filler gives, and spare the others.
         for filler in *b"x_" {
             let examples = self.policies().flat_map(|policy| policy.example_keys(self.requester(), filler, &context));
-            keys.extend(examples.filter(|key| key.starts_with(directory)).take(EXAMPLES_MAX));
+            let (inside, outside): (Vec<_>, Vec<_>) = examples.partition(|key| key.starts_with(directory));
+            // A wildcard can span the rest of the directory's path, as in `*.csv`.
+            let moved = outside.into_iter().filter_map(|key| {
+                let common = key.iter().zip(directory).take_while(|(a, b)| a == b).count();
+                key[..key.len().min(common + 1)].contains(&filler).then(|| [directory, &key[common..]].concat())
+            });
+            keys.extend(inside.into_iter().chain(moved).take(EXAMPLES_MAX));
         }
         keys
     }
@@ -517,7 +523,7 @@ impl RequestContext for Context<'_> {
             ConditionKey::ResourceAccount if scope.joins_names => Some(scope.volume.into()),
             ConditionKey::ResourceAccount => Some(scope.bucket.map_or(caller.user, |bucket| bucket.owner).into()),
             ConditionKey::Prefix => self.prefix.map(String::from_utf8_lossy),
-            ConditionKey::AlwaysFalse => Some("false".into()),
+            ConditionKey::AlwaysFalse | ConditionKey::ViaService => Some("false".into()),
             ConditionKey::AlwaysAbsent(_) | ConditionKey::Unavailable(_) => None,
             _ => return self.protocol.values(key),
         };

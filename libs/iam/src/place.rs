@@ -106,6 +106,15 @@ pub fn may_contain_trash(directory: &[u8]) -> bool {
     is_home || TrashPath::parse(directory).is_some()
 }
 
+/// The digits of the time in milliseconds that Hadoop and the OM append to a name that is taken in a trash.
+pub const TRASH_SUFFIX_DIGITS: usize = 13;
+
+/// Returns `name` without such a time, if it ends with one.
+pub fn without_trash_suffix(name: &[u8]) -> Option<&[u8]> {
+    let (stem, suffix) = name.split_last_chunk::<TRASH_SUFFIX_DIGITS>()?;
+    suffix.iter().all(u8::is_ascii_digit).then_some(stem)
+}
+
 /// The path that an entry in a trash had before it was deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Original {
@@ -127,7 +136,8 @@ impl Original {
 
     /// For a directory, returns the directory that contained all its entries. That is the root unless it is recorded.
     pub fn region(&self) -> &[u8] {
-        if self.alternatives.is_none() && !may_contain_trash(&self.path) { &self.path } else { b"" }
+        let has_suffix = self.path.split(|byte| *byte == b'/').any(|name| without_trash_suffix(name).is_some());
+        if self.alternatives.is_none() && !may_contain_trash(&self.path) && !has_suffix { &self.path } else { b"" }
     }
 }
 

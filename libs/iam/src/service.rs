@@ -73,7 +73,8 @@ pub(crate) struct ServiceRequest<'a> {
 impl RequestContext for ServiceRequest<'_> {
     fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         match key {
-            ConditionKey::AlwaysAbsent(name) if is_via_service(name) && self.action.uses_key() => vec![VIA_S3.into()],
+            ConditionKey::AlwaysAbsent(name) if names_service(name) && self.action.uses_key() => vec![VIA_S3.into()],
+            ConditionKey::ViaService if self.action.uses_key() => vec!["true".into()],
             _ => self.context.values(key),
         }
     }
@@ -84,6 +85,12 @@ impl RequestContext for ServiceRequest<'_> {
             _ => self.context.assumption(key),
         }
     }
+}
+
+/// Returns whether the value of `key` is the service that calls KMS.
+fn names_service(key: &str) -> bool {
+    let keys = ["aws:CalledVia", "aws:CalledViaFirst", "aws:CalledViaLast"];
+    is_via_service(key) || keys.iter().any(|known| known.eq_ignore_ascii_case(key))
 }
 
 pub(crate) fn is_via_service(key: &str) -> bool {
@@ -98,7 +105,8 @@ pub(crate) fn is_unsupported_key(key: &str) -> bool {
 
 /// Removes the region from the values of a condition on `kms:ViaService`.
 pub(crate) fn ignore_regions(key: &str, values: &mut [String]) {
-    for value in values.iter_mut().filter(|value| is_via_service(key) && value.starts_with("s3.")) {
+    let is_s3 = |value: &str| value.starts_with("s3.") || value.starts_with("*.");
+    for value in values.iter_mut().filter(|value| is_via_service(key) && is_s3(value)) {
         VIA_S3.clone_into(value);
     }
 }

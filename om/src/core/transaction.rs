@@ -52,6 +52,8 @@ pub(crate) struct Tx<'a> {
     /// confirmed.
     pub expiry_ms: u64,
     pub caller: Caller,
+    /// The path of the share that lets the caller write where modes apply.
+    pub(super) shared_path: Option<String>,
     pub(super) writer: Writer,
     pub batch: Batch,
     pub hints: Vec<Hint>,
@@ -199,6 +201,7 @@ impl<'a> Tx<'a> {
             scope_rows: BTreeMap::new(),
             queued_events: 0,
             is_expiry: false,
+            shared_path: None,
             erased: Vec::new(),
             expiry_updates: Updates::new(),
             ledgers: BTreeMap::new(),

@@ -103,6 +103,11 @@ pub(crate) const fn records_moves(layout: u32) -> bool {
     layout >= 5
 }
 
+/// Returns whether a `chmod` records `AttributesRow::has_chosen_default_mode` at this layout version.
+pub(crate) const fn records_chosen_modes(layout: u32) -> bool {
+    layout >= 5
+}
+
 /// Refuses a command that could write a form which the layout version lacks.
 pub(crate) fn admit_command(layout: u32, command: &Command) -> Result<(), Error> {
     match command {

@@ -222,7 +222,7 @@ impl Probe<'_> {
             A::PutBucketVersioning => {
                 (Op::UpdateBucket(om::UpdateBucket { address: bucket, ..Default::default() }), Target::Bucket)
             }
-            A::GetObject | A::GetObjectTagging | A::GetObjectAcl => {
+            A::GetObject | A::GetObjectVersion | A::GetObjectTagging | A::GetObjectAcl => {
                 (Op::LookupKey(om::LookupKey { bucket, key, ..Default::default() }), object()?)
             }
             A::PutObject => (Op::CommitKey(om::CommitKey { bucket, key, ..Default::default() }), object()?),

@@ -12,7 +12,7 @@ use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, access_holder::Ki
 use super::identity::{check_external_name, check_identity_name};
 use super::read_check::CallerRights;
 use super::{AccessService, Context, reply};
-use crate::core::access::named::Names;
+use crate::core::access::named::{Names, Samples};
 use crate::core::access::{Caller, Principal, RequiredAccess, Subject};
 use crate::core::buckets::link;
 use crate::core::buckets::share::{self, ANY_USER, ShareChange};
@@ -40,8 +40,7 @@ fn check_holder(name: String, is_group: bool) -> Result<String, Error> {
 fn decisions(
     view: &NamespaceView<'_>,
     rights: &CallerRights,
-    address: &Address,
-    path: &str,
+    (address, path, samples): (&Address, &str, &Samples),
 ) -> Result<Vec<om::AccessHolder>, CoreError> {
     let subject = rights.subject_in(view, &[RequiredAccess::to_reach(address.clone())])?;
     let probe = |action, key: &[u8]| Probe {
@@ -59,17 +58,31 @@ fn decisions(
     };
     let is_folder = path.is_empty() || path.ends_with('/');
     let file = if is_folder { format!("{path}{ANY_FILE}") } else { path.to_owned() };
-    let below = if is_folder { probe(Action::GetObject, path.as_bytes()).example_keys()? } else { Vec::new() };
+    let mut below = if is_folder { probe(Action::GetObject, path.as_bytes()).example_keys()? } else { Vec::new() };
+    let as_file = |path: &Bytes| [&path[..], if path.ends_with(b"/") { ANY_FILE.as_bytes() } else { b"" }].concat();
+    below.extend(samples.paths(&rights.caller).map(as_file));
     let mut found: Vec<om::AccessHolder> = Vec::new();
     for action in [Action::ListBucket, Action::GetObject, Action::PutObject].into_iter().skip(usize::from(!is_folder)) {
         let key = if action == Action::ListBucket { path } else { &file };
         let (mut decided, mut in_part) = (probe(action, key.as_bytes()).explain()?, false);
-        for key in &below {
+        // Only a policy gives these actions without the first one.
+        let related = match action {
+            Action::GetObject => Some(Action::GetObjectVersion),
+            Action::PutObject => Some(Action::DeleteObject),
+            _ => None,
+        };
+        let keys = || below.iter().map(Vec::as_slice);
+        let others = related.into_iter().flat_map(|it| keys().chain([key.as_bytes()]).map(move |key| (it, key)));
+        for (probed, key) in keys().map(|key| (action, key)).chain(others) {
             if decided.allowed {
                 break;
             }
-            match probe(action, key).explain() {
-                Ok(explanation) if explanation.allowed => (decided, in_part) = (explanation, true),
+            let counts = |it: &om::AccessExplanation| {
+                let is_by_policy = matches!(it.rule(), AccessRule::BucketPolicy | AccessRule::IdentityPolicy);
+                it.allowed && (probed == action || is_by_policy && !it.by_share)
+            };
+            match probe(probed, key).explain() {
+                Ok(explanation) if counts(&explanation) => (decided, in_part) = (explanation, true),
                 // A pattern can describe an impossible key.
                 Ok(_) | Err(CoreError::Rejected(_)) => {}
                 Err(stop) => return Err(stop),
@@ -134,7 +147,11 @@ impl<L: Log> AccessService<L> {
                 share::parse(setting::get(view, BucketId(bucket.id), SettingKind::Policy)?.as_deref(), source);
             shares.retain(|share| share.covers(path.as_bytes()) || share.is_within(path.as_bytes()));
             let first = om::ListKeys { prefix: path.clone().into(), limit: 1, ..Default::default() };
+            let is_folder = path.is_empty() || path.ends_with('/');
+            let mut samples =
+                if is_folder { Samples::below(view, &bucket, path.as_bytes())? } else { Samples::default() };
             let mut list = om::AccessList {
+                is_sampled: samples.is_partial,
                 shares: shares.iter().map(share::to_wire).collect(),
                 is_bound: bucket.ranger.is_some(),
                 is_missing: !path.is_empty() && list::keys(view, &target, &first)?.keys.is_empty(),
@@ -143,15 +160,18 @@ impl<L: Log> AccessService<L> {
             };
             if let Some(name) = wanted {
                 list.is_unknown_name = !is_stored(view, &name, is_group)?;
-                return Ok((list, Names::default()));
+                return Ok((list, Names::default(), samples));
             }
             let (mut names, has_more) = Names::stored(view, NAMES_MAX)?;
             let named = Names::in_rules(view, (source, &bucket), list.path.as_bytes())?;
-            names.users.extend(named.users);
-            names.groups.extend(named.groups);
-            Ok((om::AccessList { truncated: has_more, ..list }, names))
+            for named in [named, std::mem::take(&mut samples.names)] {
+                names.users.extend(named.users.into_iter().filter(|name| !name.is_empty()));
+                names.groups.extend(named.groups);
+            }
+            Ok((om::AccessList { truncated: has_more, ..list }, names, samples))
         });
-        let (mut list, mut names) = read.await?;
+        let (mut list, mut names, samples) = read.await?;
+        let samples = Arc::new(samples);
         let config = &self.shared.config;
         list.is_open = !config.enforces_acls();
         let holders = match only.clone() {
@@ -173,7 +193,7 @@ impl<L: Log> AccessService<L> {
         };
         let mut common = Vec::new();
         for (kind, name) in holders {
-            for holder in self.examine(context, (kind, &name), (&address, &list.path)).await? {
+            for holder in self.examine(context, (kind, &name), (&address, &list.path, &samples)).await? {
                 if only.is_some() || holder.allowed && !common.contains(&holder) {
                     list.holders.push(om::AccessHolder { kind: kind.into(), name: name.clone(), ..holder.clone() });
                 }
@@ -188,9 +208,10 @@ impl<L: Log> AccessService<L> {
         &self,
         context: &Context<'_>,
         (kind, name): (Kind, &str),
-        (bucket, path): (&Address, &str),
+        (bucket, path, samples): (&Address, &str, &Arc<Samples>),
     ) -> Result<Vec<om::AccessHolder>, Error> {
         let (bucket, path, address) = (bucket.clone(), path.to_owned(), context.identity.origin.address);
+        let samples = Arc::clone(samples);
         let groups = Vec::from_iter((kind == Kind::Group).then(|| name.to_owned()));
         let is_superuser = self.shared.config.is_superuser_group(&groups);
         let examined = async {
@@ -204,7 +225,7 @@ impl<L: Log> AccessService<L> {
                     let actor = Actor::Tested { user: ANY_USER, groups: &[], address, is_encrypted: true };
                     rights.caller = Caller::new(actor, Some(&rights.subject), rights.caller.ranger);
                 }
-                decisions(view, &rights, &bucket, &path)
+                decisions(view, &rights, (&bucket, &path, &samples))
             });
             read.await
         };

@@ -84,11 +84,68 @@ async fn a_share_overrides_modes_only_at_its_path_and_for_its_permissions() {
         (chmod("data/secret/pay", 0o644), false),
         (put("data/secret/new"), true),
         (put("data/new"), false),
-        (remove("data/secret", false), true),
-        // A file with the folder's name is not shared.
-        (put("data/secret"), false),
+        // The folder would come back without its mode.
+        (remove("data/secret", false), false),
+        (remove("data/secret/pay", true), false),
+        (remove("data/secret/pay", false), true),
     ];
     lake.expect("bob", steps).await;
+    lake.expect("alice", [(grant("bob", "data/new/", "w"), true)]).await;
+    let steps = [
+        (put("data/new/file"), true),
+        (remove("data/new", false), true),
+        // A file with the folder's name is not shared.
+        (put("data/new"), false),
+    ];
+    lake.expect("bob", steps).await;
+}
+
+#[tokio::test]
+async fn the_holder_of_a_share_owns_nothing_above_it() {
+    let mkdir = om::CreateDirectory { bucket: lake(), path: bytes("a/b/c"), ..Default::default() };
+    for (root, creation) in [None, Some(0o755)]
+        .into_iter()
+        .flat_map(|root| [put("a/b/c/file"), Op::CreateDirectory(mkdir.clone())].map(|creation| (root, creation)))
+    {
+        let lake = lake_with_modes(root, &[]).await;
+        lake.expect("alice", [(grant("bob", "a/b/c/", "rw"), true)]).await;
+        lake.expect("bob", [(creation, true)]).await;
+        lake.expect("alice", [(put("a/hers"), true), (change(self::lake(), "bob", "", "rw", true), true)]).await;
+        let refused = [put("a/his"), put("a/b/his"), put("a/b/c/his"), remove("a/hers", false)];
+        lake.expect("bob", refused.map(|op| (op, false))).await;
+    }
+}
+
+#[tokio::test]
+async fn a_share_of_a_whole_bucket_spares_the_trash() {
+    let lake = lake_with_modes(None, &[]).await;
+    lake.expect("alice", [(remove("data/b", true), true), (grant("bob", "", "rw"), true)]).await;
+    let refused = [remove(".Trash", false), remove(".Trash/alice", false), rename(".Trash", "mine")];
+    lake.expect("bob", refused.map(|op| (op, false)).into_iter().chain([(remove("open", false), true)])).await;
+}
+
+#[tokio::test]
+async fn a_list_of_holders_includes_owners_below_the_folder_and_each_kind_of_policy() {
+    let lake = lake_with_modes(Some(0o755), &[("data", 0o755)]).await;
+    lake.expect("alice", [(grant("bob", "data/", "w"), true)]).await;
+    lake.expect("bob", [(put("data/his/file"), true)]).await;
+    lake.expect("alice", [(change(self::lake(), "bob", "", "w", true), true)]).await;
+    let holders = async |path: &str, name: &str| {
+        let list = om::ListHolders { bucket: self::lake(), path: path.into(), name: name.into(), group: false };
+        let Ok(Reply::AccessList(found)) = lake.run("alice", Op::ListHolders(list)).await else { panic!() };
+        found
+    };
+    let writes = |list: om::AccessList| list.holders.iter().find(|it| it.allowed && it.write).map(|it| it.in_part);
+    assert_eq!(writes(holders("data/", "bob").await), Some(true));
+    assert_eq!(writes(holders("open/", "bob").await), None);
+    for (user, action, keys) in [("eve", "PutObject", "lake/*.csv"), ("dan", "DeleteObject", "lake/*")] {
+        lake.attach(user, false, &[statement("Allow", action, keys)]).await;
+        assert_eq!(writes(holders("open/", user).await), Some(true), "{user}");
+    }
+    for count in 1..=21 {
+        assert_eq!(holders("open/", "bob").await.is_sampled, count == 21);
+        lake.expect("alice", [(put(&format!("open/{count}")), true)]).await;
+    }
 }
 
 #[tokio::test]

@@ -190,7 +190,7 @@ pub struct KeyRow {
     pub original_path: Bytes,
 }
 
-/// The filesystem attributes of a file or directory. Tags 1–9 in use.
+/// The filesystem attributes of a file or directory. Tags 1–10 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AttributesRow {
     /// The permission bits plus 1; 0 = never set.
@@ -220,6 +220,9 @@ pub struct AttributesRow {
     /// The number of replicas that was last requested for the file; 0 = none.
     #[prost(uint32, tag = "9")]
     pub replicas: u32,
+    /// Whether a `chmod` has given the directory the default mode. Since layout version 5.
+    #[prost(bool, tag = "10")]
+    pub has_chosen_default_mode: bool,
 }
 
 /// An extended attribute. Tags 1–2 in use.

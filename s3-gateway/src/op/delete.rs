@@ -247,7 +247,13 @@ impl<B: Backend> ObjectService<B> {
                 };
                 let indexes: Vec<usize> = (0..entries.len()).filter(is_in_batch).collect();
                 let batch: Vec<&DeleteEntry> = indexes.iter().map(|index| &entries[*index]).collect();
-                let results = self.delete_batch(&ctx, &address, &batch, bypass).await?;
+                let results = match self.delete_batch(&ctx, &address, &batch, bypass).await {
+                    // The other entries may be deleted, so the request as a whole must not appear to be refused.
+                    Err(error) if error.code == S3Code::AccessDenied && batch.len() < entries.len() => {
+                        batch.iter().map(|_| Err(error.clone())).collect()
+                    }
+                    results => results?,
+                };
                 indexes.into_iter().zip(results).for_each(|(index, result)| outcomes[index] = Some(result));
             }
         }

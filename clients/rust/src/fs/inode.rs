@@ -27,8 +27,8 @@ pub struct Inode {
     pub child_count: Option<u64>,
     /// The storage that was chosen for the entry or its directories.
     pub storage: om::Storage,
-    /// The mode from which a relative change must start, if that is not the displayed one.
-    pub(super) base_mode: Option<u32>,
+    /// The mode from which a relative change or a copy must start, if that is not the displayed one.
+    pub base_mode: Option<u32>,
 }
 
 impl Inode {

@@ -15,7 +15,7 @@ use ozone_ranger::Kind;
 
 use super::ranger::Ranger;
 use super::share::Shares;
-use super::{EXECUTE, Extent, Operation, READ, RequiredAccess, check, native};
+use super::{EXECUTE, Extent, Operation, Permissions, READ, RequiredAccess, check, native};
 use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Address, Caller};
 use crate::core::directories::trash;
@@ -184,6 +184,47 @@ impl Tx<'_> {
         Err(Error::new(ErrorCode::PermissionDenied, text).into())
     }
 
+    /// Returns the reason that the caller's share does not suffice to take the entry `top` from `path`: she could read
+    /// it in its new place, or it is the shared folder, which would come back without its settings.
+    fn check_move_from_share(
+        &self,
+        (address, bucket): (&Address, &BucketRow),
+        (top, path): (&KeyRow, &KeyName),
+        destination: Destination<'_>,
+    ) -> Result<Option<&'static str>, CoreError> {
+        let (view, caller) = (self.view, &self.caller);
+        if !bucket.posix_permissions || bucket.settings_revision == 0 || !caller.is_allowed_by_policy() {
+            return Ok(None);
+        }
+        let (source, from) = (link::follow(view, address)?.0, key_of(top, path));
+        let shares = Shares::of(view, source.as_ref().unwrap_or(address), bucket)?;
+        let Some(shared) = shares.written_by(caller, &from) else { return Ok(None) };
+        let is_refused = |operation| {
+            let permissions = check(view, self.settings, caller, &status_of(address, path), Extent::Limited)?;
+            let unshared = permissions.map(|permissions| Permissions { lent: 0, ..permissions });
+            match unshared.map_or(Ok(()), |it| it.check(view, path.as_bytes(), &[operation], Extent::Limited)) {
+                Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(true),
+                checked => checked.map(|()| false),
+            }
+        };
+        if shared.as_bytes() == from
+            && top.is_subdirectory()
+            && let Some(entry) = find_file_or_directory(view, bucket, &from, None)?
+            && self.has_chosen_settings(BucketId(bucket.id), &entry.location.ancestors, top)?
+            && is_refused(Operation::Unlink)?
+        {
+            return Ok(Some("a grant covers what is in this folder, but not its owner, mode and other settings"));
+        }
+        let leaves = match destination {
+            Destination::Path(to) => !to.as_bytes().starts_with(shared.as_bytes()),
+            Destination::Trash => true,
+            Destination::Nowhere => false,
+        };
+        let is_readable = shares.held_by(caller).any(|share| share.read && share.covers(&from));
+        let is_revealed = leaves && !is_readable && is_refused(Operation::Access(READ))?;
+        Ok(is_revealed.then_some("the user may only write it; skip the trash to delete it"))
+    }
+
     /// Checks that the caller may take the entry `top` at `path`, and everything below it, to `destination`. The
     /// operation's own permissions have been checked.
     ///
@@ -199,6 +240,10 @@ impl Tx<'_> {
         let is_directory = top.is_subdirectory();
         if let Destination::Path(to) = destination {
             self.check_move_into_share((address, bucket), top, (path, to))?;
+        }
+        if let Some(reason) = self.check_move_from_share((address, bucket), (top, path), destination)? {
+            let text = format!("user `{}` may not move or delete `{address}/{path}`: {reason}", self.caller.user);
+            return Err(Error::new(ErrorCode::PermissionDenied, text).into());
         }
         let is_allowed = self.caller.is_allowed_by_policy();
         let has_acls = self.settings.enforces_acls(&self.caller);

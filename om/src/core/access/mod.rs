@@ -258,6 +258,10 @@ fn check_as<'a>(
     // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
     let is_owner_enforced = !caller.is(&reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
     let lent = share::lent_bits(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or(0);
+    let shared_path = match required.posix.as_ref().filter(|_| lent & WRITE != 0) {
+        Some((path, _)) => share::Shares::of(view, &reached.address, &reached.bucket)?.written_by(caller, path),
+        None => None,
+    };
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -268,6 +272,7 @@ fn check_as<'a>(
         is_barred: false,
         has_grant,
         lent,
+        shared_path,
         is_private,
         is_outsider,
         is_owner_enforced,
@@ -289,7 +294,9 @@ impl Tx<'_> {
     /// Decides the command's request, or the key of a batch whose index is `item`.
     pub fn authorize(&mut self, required: &[RequiredAccess], item: Option<usize>) -> Result<(), CoreError> {
         let question = Question { required, item, extent: Extent::Limited, term: self.stamp.term };
-        require(self.view, self.settings, &mut self.caller, question).map(drop)
+        let allowed = require(self.view, self.settings, &mut self.caller, question)?;
+        self.shared_path = allowed.permissions.and_then(|permissions| permissions.shared_path);
+        Ok(())
     }
 
     /// Checks access to a target that is known only while the command executes.

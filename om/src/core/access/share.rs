@@ -4,14 +4,19 @@
 use std::sync::Arc;
 
 use ozone_common::acl::Right;
-use ozone_iam::{BucketAccess, Place, Policy, Share};
+use ozone_iam::{BucketAccess, Place, Policy, Share, may_contain_trash};
 
+use super::mode::Inode;
 use super::policy::BucketRulesCache;
 use super::{Caller, EXECUTE, Operation, READ, RequiredAccess, WRITE};
 use crate::core::command::Address;
+use crate::core::directories::path::Directory;
 use crate::core::directories::tree::find_file_or_directory;
+use crate::core::identity::acl::owner_of;
+use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::key::KeyRow;
 
 /// The shares of one bucket.
 pub(crate) struct Shares(Option<Arc<BucketAccess>>);
@@ -34,6 +39,13 @@ impl Shares {
     /// Returns those that name the caller.
     pub fn held_by<'a>(&'a self, caller: &Caller) -> impl Iterator<Item = &'a Share> {
         self.all().filter(move |share| if share.is_group { caller.is_in(&share.name) } else { caller.is(&share.name) })
+    }
+
+    /// Returns the path of the caller's widest share for writing that covers `path`, or that is the folder of that name.
+    pub(super) fn written_by(&self, caller: &Caller, path: &[u8]) -> Option<String> {
+        let directory = [path, b"/"].concat();
+        let covering = self.held_by(caller).filter(|it| it.write && (it.covers(path) || it.covers(&directory)));
+        covering.map(|share| &share.path).min_by_key(|path| path.len()).cloned()
     }
 
     /// Returns whether a move lets a share's holder read what she could not. The paths of directories end in `/`.
@@ -66,13 +78,17 @@ pub(super) fn lent_bits(
     }
     // A request can name a shared folder without its slash, but a file of that name is not shared.
     let directory = [path, &b"/"[..]].concat();
-    let names_folder = shares.iter().any(|share| share.path.as_bytes() == directory)
-        && match find_file_or_directory(view, bucket, path, None) {
-            Ok(Some(entry)) => entry.row.is_directory(),
-            Ok(None) => required.makes_directory(),
-            Err(CoreError::Rejected(_)) => false,
-            Err(stop) => return Err(stop),
-        };
+    let is_directory = || match find_file_or_directory(view, bucket, path, None) {
+        Ok(Some(entry)) => Ok(entry.row.is_directory()),
+        Ok(None) => Ok(required.makes_directory()),
+        Err(CoreError::Rejected(_)) => Ok(false),
+        Err(stop) => Err(stop),
+    };
+    let name = if path.ends_with(b"/") { &path[..] } else { &directory[..] };
+    if required.right == Right::Delete && may_contain_trash(name) && is_directory()? {
+        return Ok(None);
+    }
+    let names_folder = shares.iter().any(|share| share.path.as_bytes() == directory) && is_directory()?;
     let covering = || shares.iter().filter(|share| share.covers(if names_folder { &directory } else { path }));
     let is_passage = matches!(operations[..], [Operation::Stat | Operation::Access(EXECUTE)]);
     Ok(match required.right {
@@ -84,6 +100,28 @@ pub(super) fn lent_bits(
         _ if is_passage && (covering().next().is_some() || shares.iter().any(|it| it.is_within(path))) => Some(EXECUTE),
         _ => None,
     })
+}
+
+impl Tx<'_> {
+    /// Returns the row for the new directory `name` below `ancestors`, if only a share lets the caller create it and it
+    /// is the shared folder or is above it. Such a directory has its parent's owner and no mode, or she would control it.
+    pub fn new_directory_on_way(
+        &mut self,
+        bucket: &BucketRow,
+        ancestors: &[Arc<Directory>],
+        name: &[u8],
+    ) -> Result<Option<KeyRow>, CoreError> {
+        let Some(shared) = &self.shared_path else { return Ok(None) };
+        let names = ancestors.iter().map(|directory| &directory.name[..]).chain([name]);
+        let path = Vec::from_iter(names.flat_map(|name| &name[size_of::<u64>()..]).copied());
+        let root = bucket.root();
+        let parent = ancestors.last().map_or(&root, |parent| &parent.row);
+        let may_write = Inode::new(owner_of(parent, bucket), parent).allows(&self.caller, false, WRITE);
+        if may_write || !shared.as_bytes().starts_with(&path) {
+            return Ok(None);
+        }
+        Ok(Some(KeyRow { owner: parent.owner.clone(), ..self.new_directory(bucket, ancestors, None)? }))
+    }
 }
 
 /// Returns whether a share in the bucket at `address` admits the caller to its volume for `required`.

@@ -4,8 +4,8 @@
 //! *chosen settings* must not, because the next key would bring it back without them. Only a request to delete that
 //! very directory removes it.
 //!
-//! Rows do not record who set what, so a setting counts as chosen if a new directory in the same place would lack it.
-//! The mode 755 of a plain `mkdir` is therefore not chosen.
+//! A setting counts as chosen if a new directory in the same place would lack it. The mode 755 of a plain `mkdir` is
+//! therefore not chosen, and a `chmod` to 755 is recorded.
 
 use std::sync::Arc;
 
@@ -38,7 +38,8 @@ impl Tx<'_> {
     ) -> Result<bool, CoreError> {
         let directory = DirectoryId(row.directory);
         let usage = self.read_usage(id, directory)?;
-        if usage.quota_bytes != 0
+        if row.attributes.as_ref().is_some_and(|attributes| attributes.has_chosen_default_mode)
+            || usage.quota_bytes != 0
             || usage.quota_names != 0
             || (Scope { bucket: id, directory }).is_snapshottable(self.view)?
         {

@@ -191,6 +191,16 @@ fn only_a_request_for_the_directory_itself_ends_its_settings() {
     }
 }
 
+#[test]
+fn the_default_mode_is_chosen_if_a_chmod_has_set_it() {
+    let mut test = Test::new(1);
+    for command in [mkdir("made", 0o755), write("set/f", false), choose(0, "set", 0o755), write("made/f", false)] {
+        assert!(test.run(command));
+    }
+    assert!(test.run(delete_keys(&test.keys(""))));
+    assert_eq!(test.keys(""), ["set/"]);
+}
+
 /// A recursive delete follows the listing, so each marker goes before its contents.
 #[test]
 fn a_recursive_delete_over_s3_leaves_only_directories_with_chosen_settings() {

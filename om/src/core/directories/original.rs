@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::name::trash_home;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Original, TrashPath};
+use ozone_iam::{Original, TrashPath, without_trash_suffix};
 
 use super::path::{Directory, Entry, Path, child_row_name, innermost, resolve_directories};
 use crate::core::command::{Address, Caller};
@@ -95,7 +95,11 @@ fn recorded_path<'r>(path: &[u8], rows: impl Iterator<Item = &'r KeyRow>) -> Opt
 /// Returns whether a directory in a trash, whose recorded original is `parent`, can have an entry that was at `path`.
 fn can_contain(parent: Option<&[u8]>, path: &[u8]) -> bool {
     let Some(parent) = parent.filter(|parent| TrashPath::parse(parent).is_none()) else { return true };
-    path.strip_prefix(parent).is_some_and(|name| name.split_inclusive(|byte| *byte == b'/').count() == 1)
+    let names = |path| Vec::from_iter(<[u8]>::split(path, |byte| *byte == b'/').filter(|name| !name.is_empty()));
+    let (parent, path) = (names(parent), names(path));
+    // A client gives a directory a suffix if a deleted file has its name.
+    let is_same = |(name, original): (&&[u8], &&[u8])| name == original || without_trash_suffix(name) == Some(original);
+    path.len() == parent.len() + 1 && parent.iter().zip(&path).all(is_same)
 }
 
 fn path_of(ancestors: &[Arc<Directory>]) -> Vec<u8> {

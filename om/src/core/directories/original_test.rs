@@ -108,3 +108,19 @@ fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
     }
     assert!(checked > 1000, "{checked}");
 }
+
+/// Hadoop's shell adds a time to the name of a directory if a deleted file has that name.
+#[test]
+fn a_deleted_directory_takes_a_file_whose_parent_has_a_suffix() {
+    let mut lake = Lake { fixture: CoreFixture::new(1), address: address(&("vol".into(), "buc".into())) };
+    lake.fixture.run(Command::CreateBucket(bucket(lake.address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+    let trash = "user/bob/.Trash/Current/out";
+    lake.put("out/x");
+    lake.rename("out", trash);
+    for (from, is_moved) in [("out/x/part", true), ("out/y/other", false)] {
+        let to = format!("{trash}/x1799400000000/{}", &from[6..]);
+        lake.put(from);
+        lake.rename(from, &to);
+        assert_eq!(lake.entries().iter().any(|(path, _)| *path == to), is_moved, "{from}");
+    }
+}

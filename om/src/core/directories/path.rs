@@ -253,7 +253,10 @@ impl Tx<'_> {
             }
             let name = child_row_name(parent, part, true);
             let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
-            let mut row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request))? };
+            let mut row = match self.new_directory_on_way(bucket, &ancestors, &name)? {
+                Some(row) => KeyRow { implicit, ..row },
+                None => KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request))? },
+            };
             if bucket.posix_permissions && trash::is_shared(key.as_bytes()) {
                 trash::protect_new_directory(bucket, key, &ancestors, &mut row);
             }

@@ -18,7 +18,7 @@ use ozone_common::name::{BucketName, KeyName, PURGED_HOME, VolumeName, trash_hom
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::GroupTime;
-use ozone_iam::TrashPath;
+use ozone_iam::{TRASH_SUFFIX_DIGITS, TrashPath};
 use ozone_kvstore::{Direction, Read};
 
 use super::inherit::{self, NewAttributes, NewEntry};
@@ -37,8 +37,6 @@ use crate::tables::key::KeyRow;
 
 const TRASH: &str = ".Trash";
 pub(crate) const CURRENT: &str = "Current";
-/// The digits that O3 and Hadoop append to a name that already exists in the trash: a time in milliseconds.
-const SUFFIX_DIGITS: usize = 13;
 /// LIMIT: suffixes that one move to the trash tries.
 const SUFFIXES_MAX: usize = 1000;
 /// How long a purged table is kept if the cluster has no trash interval.
@@ -170,7 +168,7 @@ fn is_parent(row: &KeyRow, path: &[u8]) -> bool {
 fn with_unused_suffix(tx: &Tx<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Vec<u8>, CoreError> {
     // Commands can share a time, or have an earlier one than their predecessors.
     for ms in (tx.stamp.now_ms..).take(SUFFIXES_MAX) {
-        let candidate = [path, format!("{ms:0SUFFIX_DIGITS$}").as_bytes()].concat();
+        let candidate = [path, format!("{ms:0TRASH_SUFFIX_DIGITS$}").as_bytes()].concat();
         if find_file_or_directory(tx.view, bucket, &candidate, None)?.is_none() {
             return Ok(candidate);
         }

@@ -95,7 +95,10 @@ pub(crate) fn create_directory(
     let (location, existing) = tx.prepare_location(&bucket, &KeyName::new(name)?, false, entry)?;
     match existing {
         None => {
-            let row = tx.new_directory(&bucket, &location.ancestors, attributes)?;
+            let row = match tx.new_directory_on_way(&bucket, &location.ancestors, &location.name)? {
+                Some(row) => row,
+                None => tx.new_directory(&bucket, &location.ancestors, attributes)?,
+            };
             tx.create_entry(id, &location, &row)?;
             tx.enqueue_directory_event(&bucket, EventType::Put, path, &row)?;
         }

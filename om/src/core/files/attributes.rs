@@ -5,6 +5,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::{EXTENDED_ATTRIBUTES_LENGTH_MAX, EXTENDED_ATTRIBUTES_MAX};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::inode::ACCESSED_AT_EPOCH;
+use ozone_proto::inode::DIRECTORY_MODE;
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
@@ -15,6 +16,7 @@ use crate::core::directories::tree::find_file_or_directory;
 use crate::core::keys::condition::key_not_found;
 use crate::core::site;
 use crate::core::transaction::{Tx, empty_response};
+use crate::migrate::records_chosen_modes;
 use crate::tables::acl::AclRow;
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
@@ -52,7 +54,10 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         check_enforced(&bucket, address)?;
     }
     check_not_opened(tx, &bucket, &entry.row, &set)?;
-    let attributes = updated_attributes(&entry.row, &set)?;
+    let mut attributes = updated_attributes(&entry.row, &set)?;
+    if set.mode.is_some() && set.path.is_some() && entry.row.is_directory() && records_chosen_modes(tx.stamp.layout) {
+        attributes.has_chosen_default_mode = set.mode == Some(DIRECTORY_MODE);
+    }
     let attributes = (attributes != AttributesRow::default()).then_some(attributes);
     if set.modified_ms.is_some() && entry.row.is_directory() {
         tx.usage(id, DirectoryId(entry.row.directory))?.entries_changed_ms = 0;

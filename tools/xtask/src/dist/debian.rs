@@ -77,6 +77,9 @@ fn library_dependencies(release: &Release, work: &Path) -> Result<String> {
     tree::write(&work.join("debian/control"), "Source: ozone\n\nPackage: ozone\nArchitecture: any\n")?;
     let mut command = Command::new("dpkg-shlibdeps");
     command.args(["-O", "--warnings=0", "debian/ozone/usr/bin/ozone"]).current_dir(work);
+    // The host may prefer the libraries of a compiler that no package has installed.
+    let architecture = output(Command::new("dpkg-architecture").arg("-qDEB_HOST_MULTIARCH"))?;
+    command.arg(format!("-l/usr/lib/{}", architecture.trim()));
     if release.program.rocksdb.is_some() {
         command.arg("debian/ozone/usr/lib/librocksdb.so");
     }
