@@ -197,7 +197,9 @@ fn the_default_mode_is_chosen_if_a_chmod_has_set_it() {
     for command in [mkdir("made", 0o755), write("set/f", false), choose(0, "set", 0o755), write("made/f", false)] {
         assert!(test.run(command));
     }
-    assert!(test.run(delete_keys(&test.keys(""))));
+    for key in test.keys("") {
+        assert!(test.run(delete(place(), key.as_bytes())));
+    }
     assert_eq!(test.keys(""), ["set/"]);
 }
 
