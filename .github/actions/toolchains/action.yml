@@ -27,10 +27,13 @@ runs:
         mkdir "$RUNNER_TEMP/bin"
         ln -s "$RUNNER_TEMP"/python/bin/{python3,"python$version"} "$RUNNER_TEMP/bin"
         echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
+    # conda-forge has an older Maven, which fetches the required one.
     - name: Install Maven
       shell: bash
       run: |
         version=3.10.3
-        curl -fsSL "https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/$version/apache-maven-$version-bin.tar.gz" |
-          tar -xz -C "$RUNNER_TEMP"
+        micromamba create -q -y -p "$RUNNER_TEMP/maven" -c conda-forge --no-deps maven
+        cd "$RUNNER_TEMP"
+        maven/bin/mvn -B -q dependency:copy -DoutputDirectory=. "-Dartifact=org.apache.maven:apache-maven:$version:tar.gz:bin"
+        tar -xzf "apache-maven-$version-bin.tar.gz"
         echo "$RUNNER_TEMP/apache-maven-$version/bin" >>"$GITHUB_PATH"

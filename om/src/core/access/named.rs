@@ -1,6 +1,6 @@
 //! Collects the users and groups that may have access to a path. The decision on each is made elsewhere.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(crate) struct Samples {
     /// One path for each combination of mode, group and ACLs, below each combination of those.
     kinds: Vec<Bytes>,
     /// The same for the entries of each owner.
-    owned: HashMap<String, Vec<Bytes>>,
+    owned: BTreeMap<String, Vec<Bytes>>,
     /// The users and groups that these entries name.
     pub names: Names,
     /// Whether a limit has left entries out.
@@ -54,7 +54,7 @@ impl Samples {
     pub fn below(view: &NamespaceView<'_>, bucket: &BucketRow, folder: &[u8]) -> Result<Self, CoreError> {
         let mut samples = Self::default();
         let is_tree = bucket.layout() == Layout::FileSystemOptimized;
-        let (mut numbers, mut seen) = (HashMap::new(), HashSet::new());
+        let (mut numbers, mut seen) = (BTreeMap::new(), BTreeSet::new());
         // The directories on the way to the current entry, each with the permissions that occur down to it.
         let mut above: Vec<(Bytes, BTreeSet<usize>)> = Vec::new();
         let mut walk = Walk::from(view, bucket, Bound::Excluded(folder), None)?;
