@@ -257,6 +257,7 @@ def test_a_restored_source_undoes_nothing_in_another_store_whose_gaps_verify_fin
     east.restore()
     east.site("resync data")
     wait_for("the restore is reported", lambda: "was restored" in str(east.status()["error"]))
+    own.allow_replica_writes("data")
     own.pull(minio, "data", "--skip-settings")
     east.site("replicate data other")
     east.site("status --wait")

@@ -139,8 +139,10 @@ def test_readers_of_snapshots_are_named_until_the_upgrade_is_finalized(directory
         # The bucket has a public policy, and the cluster a KMS.
         cluster.ozone("sh", "snapshot", "create", "/s3v/open", "s")
         report = check(variables)
-        assert report["ready"] and subjects(report).keys() == {"SNAPSHOT_POLICIES", "PUBLIC_PAST", "PUBLIC_KMS"}
-        assert all("bucket /s3v/open" in found for found in subjects(report).values())
+        named = subjects(report)
+        assert named.pop("CLOSED_DIRECTORIES") == ["bucket /projects/posix"]
+        assert report["ready"] and named.keys() == {"SNAPSHOT_POLICIES", "PUBLIC_PAST", "PUBLIC_KMS"}
+        assert all("bucket /s3v/open" in found for found in named.values())
         assert "need no acceptance" in output(admin(variables, "upgrade check"))
     with_kms = {"OZONE__S3__KMS": f"file:{directory}/data/kms.keys"}
     assert check(with_kms, "--data", directory / "data")["changes"] == report["changes"]
