@@ -103,10 +103,9 @@ async fn a_share_overrides_modes_only_at_its_path_and_for_its_permissions() {
 #[tokio::test]
 async fn the_holder_of_a_share_owns_nothing_above_it() {
     let mkdir = om::CreateDirectory { bucket: lake(), path: bytes("a/b/c"), ..Default::default() };
-    for (root, creation) in [None, Some(0o755)]
-        .into_iter()
-        .flat_map(|root| [put("a/b/c/file"), Op::CreateDirectory(mkdir.clone())].map(|creation| (root, creation)))
-    {
+    for (root, creation) in [None, Some(0o755)].into_iter().flat_map(|root| {
+        [put("a/b/c/file"), put("a/b/c/"), Op::CreateDirectory(mkdir.clone())].map(|creation| (root, creation))
+    }) {
         let lake = lake_with_modes(root, &[]).await;
         lake.expect("alice", [(grant("bob", "a/b/c/", "rw"), true)]).await;
         lake.expect("bob", [(creation, true)]).await;

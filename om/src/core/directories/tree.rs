@@ -373,7 +373,10 @@ pub(crate) fn put_directory_marker(
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
     let KeyRow { directory, owner, acl, attributes, original_path, .. } = match &existing {
-        None => tx.new_directory(bucket, &location.ancestors, None)?,
+        None => match tx.new_directory_on_way(bucket, &location.ancestors, &location.name)? {
+            Some(row) => row,
+            None => tx.new_directory(bucket, &location.ancestors, None)?,
+        },
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);
