@@ -3,6 +3,7 @@
 //! A connection carries one operation at a time. A block read ends with the client's read status, and a block write
 //! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
 //! In a cluster with certificates, other gateways connect to the same port with mutual TLS (`peer.rs`).
+//! The port also takes the RPC connections that clients make to a DataNode (`rpc/datanode.rs`).
 
 mod block_write;
 pub(crate) mod due_streams;
@@ -45,6 +46,7 @@ use crate::block_token::BlockClaims;
 use crate::config::MESSAGE_TIMEOUT_MAX;
 use crate::hadoop::{BaseHeader, BlockOpResponse, PipelineAck};
 use crate::protection::Protection;
+use crate::rpc::datanode;
 use crate::sasl::level_names;
 use crate::sasl::stream::{ProtectedReader, ProtectedWriter};
 use crate::state::Gateway;
@@ -142,6 +144,11 @@ async fn serve_operations(
         if header == MAGIC[..3] && connection.protection.is_none() {
             accept_handshake(&mut connection, gateway).await?;
             continue;
+        }
+        if header == datanode::MAGIC && connection.protection.is_none() {
+            let responding = datanode::respond(&mut connection.read, &gateway.message_memory, connection.stall_timeout);
+            let Some(response) = Box::pin(responding).await else { return Ok(()) };
+            return connection.send(response).await;
         }
         let required = &gateway.config.data_transfer_protection;
         if connection.protection.is_none() && !required.is_empty() {

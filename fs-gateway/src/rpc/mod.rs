@@ -10,6 +10,7 @@
 //! the OM in one message, and their responses leave in one write.
 
 mod call;
+pub(crate) mod datanode;
 mod frame;
 mod header;
 mod login;

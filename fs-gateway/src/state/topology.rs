@@ -299,6 +299,7 @@ impl Topology {
             ip_addr: host.to_owned(),
             host_name: host.to_owned(),
             xfer_port: port.into(),
+            ipc_port: port.into(),
             ..DatanodeId::default()
         };
         let rack = self.racks.read().get(host).cloned().unwrap_or_else(|| "/default-rack".into());
