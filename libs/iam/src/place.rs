@@ -125,6 +125,11 @@ pub struct Original {
 }
 
 impl Original {
+    /// Returns the path if it is recorded.
+    pub fn recorded(&self) -> Option<&[u8]> {
+        self.alternatives.is_none().then_some(&self.path)
+    }
+
     /// Returns the result of `decide` for the path. Most alternatives never existed, so they allow nothing, and count
     /// only if a rule singles them out. A lower `rank` is more restrictive.
     pub fn decide<T, R: Ord>(&self, decide: impl Fn(&[u8]) -> T, rank: impl Fn(&T) -> R) -> T {

@@ -94,8 +94,17 @@ impl Probe<'_> {
             Scope::Bucket(address) => Some(find_bucket(self.view, &address)?),
             Scope::Volume(..) => None,
         };
-        let evaluation = self.evaluate(self.action, target)?;
+        let evaluation = match self.refusal_of_signer(&target)? {
+            Some(refusal) => refusal,
+            None => self.evaluate(self.action, target)?,
+        };
         let mut outcome = self.conclude(&evaluation, bucket.as_ref(), &op, &required)?;
+        // The gateway looks up an object whose owner, ACL or tags affect the result, before it changes it.
+        if outcome.allowed && evaluation.depends_on_object && !matches!(op, Op::LookupKey(_)) {
+            let lookup = om::LookupKey { bucket: self.address(), key: self.key.clone(), ..Default::default() };
+            let read = self.decide(true, &operations::required_access(&Op::LookupKey(lookup))?)?;
+            outcome = if read.allowed { outcome } else { read };
+        }
         let listing = || self.evaluate(Action::ListBucket, Target::Listing(self.key.clone(), Bytes::new()));
         // Only a user who may list the bucket learns that a key does not exist.
         if evaluation.misses_key
@@ -132,6 +141,20 @@ impl Probe<'_> {
         let needs = Needs::new(self.scope()?);
         let evaluator = Evaluator::new(self.view, 0, &self.subject, &needs, self.buckets)?;
         Ok(evaluator.map(|evaluator| evaluator.example_keys(&self.key)).unwrap_or_default())
+    }
+
+    /// Behind a link into the requester's tenant, the gateway knows only the policies of the user who signed. Returns
+    /// their result if they lack an `Allow`.
+    fn refusal_of_signer(&self, target: &Target) -> Result<Option<Evaluation>, CoreError> {
+        if !self.subject.has_other_policies() {
+            return Ok(None);
+        }
+        let signer = Subject { tenancy: None, ..self.subject.clone() };
+        let evaluation = self.evaluate_as(&signer, self.action, target.clone())?;
+        Ok((evaluation.verdict == Verdict::Unmatched).then(|| Evaluation {
+            explanation: Explanation { statements: Vec::new(), ..evaluation.explanation },
+            ..evaluation
+        }))
     }
 
     /// Returns the refusal of the SSE-KMS key that a read or write needs, if a policy denies it.
@@ -237,6 +260,10 @@ impl Probe<'_> {
     /// Evaluates S3's rules. A key in a snapshot or in the trash is evaluated under several names, of which the most
     /// restrictive one is reported.
     fn evaluate(&self, action: Action, target: Target) -> Result<Evaluation, CoreError> {
+        self.evaluate_as(&self.subject, action, target)
+    }
+
+    fn evaluate_as(&self, subject: &Subject, action: Action, target: Target) -> Result<Evaluation, CoreError> {
         let need = (action, target);
         let needs = Needs { grants: vec![need.clone()], ..Needs::new(self.scope()?) };
         needs.check_lengths()?;
@@ -244,7 +271,7 @@ impl Probe<'_> {
         let observe = |request: &AccessRequest<'_>, rules: &Rules<'_>, verdict: Verdict| {
             steps.borrow_mut().push((verdict, ozone_iam::explain(request, rules)));
         };
-        let evaluator = Evaluator::new(self.view, 0, &self.subject, &needs, self.buckets)?;
+        let evaluator = Evaluator::new(self.view, 0, subject, &needs, self.buckets)?;
         let evaluator = evaluator.ok_or_else(|| Error::new(ErrorCode::BucketNotFound, "the bucket does not exist"))?;
         let evaluator = evaluator.observed_by(&observe);
         let verdict = evaluator.evaluate(&need)?;

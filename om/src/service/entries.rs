@@ -74,9 +74,9 @@ impl<L: Log> FileService<L> {
         if !with_blocks {
             let encoded =
                 move |view: &NamespaceView<'_>, only: Option<&[Bytes]>| Ok(reply(Op::Entries(list(view, only)?.list)));
-            return self.access.list_or_way(context, (!whole).then_some(listed), encoded).await;
+            return self.access.list_or_way(context, (listed, whole), encoded).await;
         }
-        let page = self.access.list_or_way(context, (!whole).then_some(listed), list).await?;
+        let page = self.access.list_or_way(context, (listed, whole), list).await?;
         let locations = Box::pin(self.locate_containers(&page.blocks)).await;
         run_blocking(move || reply(Op::Entries(add_locations(page, &locations)))).await
     }

@@ -62,7 +62,7 @@ fn status(path: &str) -> Op {
     Op::GetStatus(om::GetStatus { bucket: lake(), path: bytes(path) })
 }
 
-fn list(path: &str) -> Op {
+pub(super) fn list(path: &str) -> Op {
     Op::ListStatus(om::ListStatus { bucket: lake(), path: bytes(path), ..Default::default() })
 }
 

@@ -12,7 +12,8 @@ use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, access_holder::Ki
 use super::identity::{check_external_name, check_identity_name};
 use super::read_check::CallerRights;
 use super::{AccessService, Context, reply};
-use crate::core::access::named::{Names, Samples};
+use crate::core::access::named::Names;
+use crate::core::access::samples::Samples;
 use crate::core::access::{Caller, Principal, RequiredAccess, Subject};
 use crate::core::buckets::link;
 use crate::core::buckets::share::{self, ANY_USER, ShareChange};

@@ -8,7 +8,7 @@ use ozone_iam::{Share, with_shares};
 use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op, om_response::Op as Reply};
 
 use super::fuzz_test::samples;
-use super::policy_test::{Lake, at, bytes, get, lake, put, remove, rename, setting, statement};
+use super::policy_test::{Lake, at, bytes, get, lake, list, put, remove, rename, setting, statement};
 use super::service_test::address;
 use crate::prepare::operations::classify;
 use crate::tables::LAYOUT_FLOOR;
@@ -121,6 +121,91 @@ async fn a_share_of_a_whole_bucket_spares_the_trash() {
     lake.expect("alice", [(remove("data/b", true), true), (grant("bob", "", "rw"), true)]).await;
     let refused = [remove(".Trash", false), remove(".Trash/alice", false), rename(".Trash", "mine")];
     lake.expect("bob", refused.map(|op| (op, false)).into_iter().chain([(remove("open", false), true)])).await;
+}
+
+#[tokio::test]
+async fn no_move_gives_the_holder_of_a_share_its_folder() {
+    for (root, name) in [(None, "data/new"), (None, "data/new/"), (Some(0o755), "data/new/")] {
+        let lake = lake_with_modes(root, &[]).await;
+        lake.expect("alice", [grant("bob", "open/", "rw"), grant("bob", "data/new/", "rw")].map(|op| (op, true))).await;
+        lake.expect("bob", [(put("open/his/file"), true), (rename("open/his", name), false)]).await;
+        lake.expect("bob", [(put("data/new/file"), true), (rename("open/his", "data/new/his"), true)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_move_needs_a_share_at_one_path_and_modes_at_the_other() {
+    let modes = [("data", 0o700), ("data/secret", 0o700), ("data/secret/pay", 0o600), ("open", 0o777)];
+    let lake = lake_with_modes(Some(0o755), &modes).await;
+    let allow = om::UpdateDirectory {
+        bucket: self::lake(),
+        path: bytes("data/secret/past"),
+        snapshottable: Some(true),
+        ..Default::default()
+    };
+    let snapshot = om::CreateSnapshot { bucket: self::lake(), name: "data/secret/past/s".into() };
+    let setup = [put("data/secret/past/old"), Op::UpdateDirectory(allow), Op::CreateSnapshot(snapshot)];
+    lake.expect("alice", setup.into_iter().chain([grant("bob", "data/secret/", "rw")]).map(|op| (op, true))).await;
+    let steps = [
+        (put("open/his"), true),
+        (rename("open/his", "data/his"), false),
+        (rename("open/his", "data/secret/his"), true),
+        (rename("data/b", "data/secret/b"), false),
+        (rename("data/secret/pay", "pay"), false),
+        (rename("data/secret/past", "open/past"), false),
+        (rename("data/secret", "open/secret"), false),
+        (rename("data/secret/pay", "open/pay"), true),
+        // The file keeps its mode, so it cannot come back.
+        (get("open/pay"), false),
+        (rename("open/pay", "data/secret/pay"), false),
+    ];
+    lake.expect("bob", steps).await;
+    lake.expect("alice", [(grant("bob", "data/secret/", "w"), true)]).await;
+    lake.expect("bob", [(rename("data/secret/his", "open/his"), false)]).await;
+}
+
+#[tokio::test]
+async fn the_holder_of_a_share_takes_back_only_what_she_has_deleted_from_it() {
+    for root in [None, Some(0o700)] {
+        let lake = lake_with_modes(root, &[("data", 0o700), ("data/secret", 0o700), ("data/secret/pay", 0o600)]).await;
+        let setup =
+            [put("data/hers"), remove("data/hers", true), grant("bob", "data/", "rw"), grant("bob", "open/", "rw")];
+        lake.expect("alice", setup.map(|op| (op, true))).await;
+        let his = |path: &str| format!(".Trash/bob/Current/{path}");
+        let steps = [
+            (remove("data/secret", true), true),
+            (remove("data/b", true), true),
+            (list(".Trash/bob"), true),
+            (list(&his("data")), true),
+            (get(&his("data/secret/pay")), true),
+            (put(&his("data/new")), false),
+            (get(".Trash/alice/Current/data/hers"), false),
+            (rename(&his("data/secret"), "data/secret"), true),
+            (get("data/secret/pay"), true),
+        ];
+        lake.expect("bob", steps).await;
+        lake.expect("alice", [(change(self::lake(), "bob", "data", "rw", true), true)]).await;
+        let refused = [get(&his("data/b")), list(&his("data")), rename(&his("data/b"), "open/b")];
+        lake.expect("bob", refused.map(|op| (op, false))).await;
+    }
+}
+
+#[tokio::test]
+async fn a_listing_has_a_trash_only_for_those_who_can_walk_it() {
+    let lake = lake_with_modes(None, &[]).await;
+    lake.expect("alice", [(remove("data/b", true), true), (grant("bob", "", "rw"), true)]).await;
+    let sees_trash = async |user| {
+        let keys = om::ListKeys { bucket: self::lake(), delimiter: bytes("/"), limit: 1, ..Default::default() };
+        let status = om::ListStatus { bucket: self::lake(), limit: 1, ..Default::default() };
+        let Ok(Reply::Keys(keys)) = lake.run(user, Op::ListKeys(keys)).await else { panic!() };
+        let Ok(Reply::Keys(status)) = lake.run(user, Op::ListStatus(status)).await else { panic!() };
+        assert!(keys.last == status.last && !keys.last.is_empty() && keys.truncated && status.truncated);
+        keys.last == ".Trash/"
+    };
+    assert_eq!([sees_trash("root").await, sees_trash("alice").await, sees_trash("bob").await], [true, true, false]);
+    lake.expect("bob", [(remove("data/secret", true), true)]).await;
+    lake.expect("alice", [(grant("alice", "", "rw"), true)]).await;
+    assert_eq!([sees_trash("root").await, sees_trash("alice").await], [true, false]);
 }
 
 #[tokio::test]

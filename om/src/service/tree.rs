@@ -141,7 +141,7 @@ impl<L: Log> FileService<L> {
             };
             Ok(reply(Op::Keys(page?)))
         };
-        self.access.list_or_way(context, Some(listed), list).await
+        self.access.list_or_way(context, (listed, false), list).await
     }
 
     pub(super) async fn content_summary(

@@ -16,17 +16,22 @@ use crate::log::Log;
 use crate::tables::bucket::Layout;
 
 impl<L: Log> AccessService<L> {
-    /// Checks a listing of a directory, and runs `list` without paths. If the check refuses it and the bucket and prefix
-    /// are in `way_from`, tries [the way](Self::or_way).
+    /// Checks a listing of the directory in `from`, and runs `list` without paths. If the check refuses it, tries
+    /// [the way](Self::or_way), unless `is_whole` is set.
     pub(super) async fn list_or_way<T: Send + 'static>(
         &self,
         context: &Context<'_>,
-        way_from: Option<(Address, Bytes)>,
+        (from, is_whole): ((Address, Bytes), bool),
         list: impl Fn(&NamespaceView<'_>, Option<&[Bytes]>) -> Result<T, CoreError> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let whole = list.clone();
-        let listed = self.read_blocking_checked(context, move |view, _| whole(view, None)).await;
-        let Some(from) = way_from.filter(|_| listed.is_err()) else { return listed };
+        let (whole, prefix, is_anonymous) = (list.clone(), from.1.clone(), context.identity.is_anonymous());
+        let read = self.read_blocking_checked(context, move |view, allowed| {
+            allowed.list(view, is_anonymous, &prefix, |view| whole(view, None))
+        });
+        let listed = read.await;
+        if is_whole || listed.is_ok() {
+            return listed;
+        }
         Box::pin(self.or_way(listed, context, from, move |view, way| list(view, Some(&way)))).await
     }
 

@@ -126,7 +126,8 @@ class Shares(Topic):
     def check_listing(self, user: User, protocol: str) -> None:
         folder, protocol = self.random.choice(FOLDERS), "webhdfs" if protocol == "hdfs" else protocol
         is_whole, entries = self.has(user, "r", folder), self.files | set(FOLDERS[1:])
-        paths = [path for path, given in self.held(user) if path in FOLDERS or "r" in given]
+        # The way to a file that the user may only write ends at its folder.
+        paths = [path if path in FOLDERS or "r" in given else parent(path) for path, given in self.held(user)]
         children = {entry for entry in {*entries, *paths} if entry and parent(entry) == folder}
         way = {child for child in children if any(covers(child, path) for path in paths)}
         expected = (children if is_whole else way) & entries

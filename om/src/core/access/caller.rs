@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
 
 use super::TreeScan;
@@ -27,6 +28,8 @@ pub struct Caller {
     pub gateway_authorized: bool,
     /// Whether the OM has found that a policy allows the request.
     pub policy_allows: bool,
+    /// For a rename that policies do not allow as a whole, the one of its two paths at which a share allows it.
+    pub shared_side: Option<Bytes>,
     /// Whether the user is in `om.superuser_group`, and so passes all checks of POSIX permissions.
     pub superuser: bool,
     /// Whether the modes of the user's own entries do not restrict the call, which could have changed them first.
@@ -149,6 +152,14 @@ impl Caller {
         match self.member {
             Some(_) => Cow::Owned(Self { user: self.user.clone(), groups: self.groups.clone(), ..Self::default() }),
             None => Cow::Borrowed(self),
+        }
+    }
+
+    /// Returns the caller for the part of the request that concerns `path`.
+    pub(super) fn at(&self, path: &[u8]) -> Cow<'_, Self> {
+        match &self.shared_side {
+            Some(side) if side == path => Cow::Owned(Self { policy_allows: true, ..self.clone() }),
+            _ => Cow::Borrowed(self),
         }
     }
 

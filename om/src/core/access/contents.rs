@@ -14,7 +14,7 @@ use ozone_iam::{TrashPath, may_contain_trash};
 use ozone_ranger::Kind;
 
 use super::ranger::Ranger;
-use super::share::Shares;
+use super::share::{Shares, widest_written};
 use super::{EXECUTE, Extent, Operation, Permissions, READ, RequiredAccess, check, native};
 use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Address, Caller};
@@ -149,16 +149,12 @@ impl Tx<'_> {
     /// Checks that the caller can read all that her move brings into a share, where modes no longer protect it.
     fn check_move_into_share(
         &self,
-        (address, bucket): (&Address, &BucketRow),
+        (address, bucket, shares): (&Address, &BucketRow, &Shares),
         top: &KeyRow,
         (path, to): (&KeyName, &KeyName),
     ) -> Result<(), CoreError> {
-        let (view, caller) = (self.view, &self.caller);
-        if !bucket.posix_permissions || bucket.settings_revision == 0 || caller.is(&bucket.owner) {
-            return Ok(());
-        }
-        let (source, from) = (link::follow(view, address)?.0, key_of(top, path));
-        if !Shares::of(view, source.as_ref().unwrap_or(address), bucket)?.reveal(&from, &key_of(top, to)) {
+        let (view, caller, from) = (self.view, &*self.caller.at(path.as_bytes()), key_of(top, path));
+        if caller.is(&bucket.owner) || !shares.reveal(&from, &key_of(top, to)) {
             return Ok(());
         }
         let Some(permissions) = check(view, self.settings, caller, &status_of(address, path), Extent::Limited)? else {
@@ -185,20 +181,18 @@ impl Tx<'_> {
     }
 
     /// Returns the reason that the caller's share does not suffice to take the entry `top` from `path`: she could read
-    /// it in its new place, or it is the shared folder, which would come back without its settings.
+    /// it or its snapshots in its new place, or it is the shared folder, which would come back without its settings.
     fn check_move_from_share(
         &self,
-        (address, bucket): (&Address, &BucketRow),
+        (address, bucket, shares): (&Address, &BucketRow, &Shares),
         (top, path): (&KeyRow, &KeyName),
         destination: Destination<'_>,
     ) -> Result<Option<&'static str>, CoreError> {
-        let (view, caller) = (self.view, &self.caller);
-        if !bucket.posix_permissions || bucket.settings_revision == 0 || !caller.is_allowed_by_policy() {
+        let (view, caller, from) = (self.view, &*self.caller.at(path.as_bytes()), key_of(top, path));
+        let Some(shared) = widest_written(shares.held_by(caller), &from).filter(|_| caller.is_allowed_by_policy())
+        else {
             return Ok(None);
-        }
-        let (source, from) = (link::follow(view, address)?.0, key_of(top, path));
-        let shares = Shares::of(view, source.as_ref().unwrap_or(address), bucket)?;
-        let Some(shared) = shares.written_by(caller, &from) else { return Ok(None) };
+        };
         let is_refused = |operation| {
             let permissions = check(view, self.settings, caller, &status_of(address, path), Extent::Limited)?;
             let unshared = permissions.map(|permissions| Permissions { lent: 0, ..permissions });
@@ -220,6 +214,12 @@ impl Tx<'_> {
             Destination::Trash => true,
             Destination::Nowhere => false,
         };
+        if let Some(directory) = top.directory_id().filter(|_| leaves)
+            && usage::get(view, BucketId(bucket.id), directory)?.snapshots != 0
+            && is_refused(Operation::Unlink)?
+        {
+            return Ok(Some("a grant does not cover its snapshots"));
+        }
         let is_readable = shares.held_by(caller).any(|share| share.read && share.covers(&from));
         let is_revealed = leaves && !is_readable && is_refused(Operation::Access(READ))?;
         Ok(is_revealed.then_some("the user may only write it; skip the trash to delete it"))
@@ -238,12 +238,16 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         let view = self.view;
         let is_directory = top.is_subdirectory();
-        if let Destination::Path(to) = destination {
-            self.check_move_into_share((address, bucket), top, (path, to))?;
-        }
-        if let Some(reason) = self.check_move_from_share((address, bucket), (top, path), destination)? {
-            let text = format!("user `{}` may not move or delete `{address}/{path}`: {reason}", self.caller.user);
-            return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+        if bucket.posix_permissions && bucket.settings_revision != 0 {
+            let source = link::follow(view, address)?.0;
+            let shared = (address, bucket, &Shares::of(view, source.as_ref().unwrap_or(address), bucket)?);
+            if let Destination::Path(to) = destination {
+                self.check_move_into_share(shared, top, (path, to))?;
+            }
+            if let Some(reason) = self.check_move_from_share(shared, (top, path), destination)? {
+                let text = format!("user `{}` may not move or delete `{address}/{path}`: {reason}", self.caller.user);
+                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            }
         }
         let is_allowed = self.caller.is_allowed_by_policy();
         let has_acls = self.settings.enforces_acls(&self.caller);

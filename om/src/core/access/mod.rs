@@ -36,6 +36,7 @@ mod ranger_hdfs;
 mod read;
 mod required;
 mod resolve;
+pub(crate) mod samples;
 pub(crate) mod share;
 mod subject;
 mod subtree;
@@ -46,6 +47,8 @@ mod grant_test;
 mod model_test;
 #[cfg(test)]
 mod test_support;
+
+use std::borrow::Cow;
 
 use ozone_common::Error;
 use ozone_ranger::Kind;
@@ -141,6 +144,8 @@ pub(crate) struct Allowed<'a> {
     pub caller: &'a Caller,
     /// The caller's permissions in the bucket, if they restrict what a read may return.
     pub permissions: Option<Permissions<'a>>,
+    /// The path of the share that lets the caller write the request's last path.
+    shared_path: Option<String>,
 }
 
 /// Decides a request, and notes in `caller` whether S3's rules allow it. A request whose target does not exist is
@@ -155,16 +160,27 @@ pub(crate) fn decide<'a>(
     question: Question<'_>,
 ) -> Result<Decision<'a>, CoreError> {
     let outcome = caller.policies.evaluate(view, question.term, question.item);
-    match outcome {
+    match &outcome {
         Ok(Outcome::Unchanged) | Err(_) => {}
         Ok(Outcome::Allowed) => caller.policy_allows = true,
         Ok(Outcome::Undecided) => caller.policy_allows = false,
+        Ok(Outcome::SharedSide(path)) => (caller.policy_allows, caller.shared_side) = (false, Some(path.clone())),
         // Over S3, nothing is allowed by default.
         Ok(Outcome::Withdrawn) => (caller.gateway_authorized, caller.always_checks_acls) = (false, true),
     }
     let caller = &*caller;
-    let mut rule = Rule::S3;
-    let check = |_, required| check_as(view, settings, caller, required, question.extent, &mut rule);
+    let (mut rule, mut shared_path) = (Rule::S3, None);
+    let check = |_, required: &RequiredAccess| {
+        let side = caller.at(required.posix.as_ref().map_or(&[], |(path, _)| path));
+        if let Cow::Owned(caller) = &side {
+            let permissions = check_as(view, settings, caller, required, question.extent, &mut rule)?;
+            shared_path = permissions.and_then(|permissions| permissions.shared_path);
+            return Ok(None);
+        }
+        let mut permissions = check_as(view, settings, caller, required, question.extent, &mut rule)?;
+        shared_path = permissions.as_mut().and_then(|permissions| permissions.shared_path.take());
+        Ok(permissions)
+    };
     let checked = outcome.and_then(|_| question.required.iter().try_fold(None, check));
     caller.ranger.require_complete()?;
     let verdict = match checked {
@@ -172,7 +188,7 @@ pub(crate) fn decide<'a>(
             if !question.required.is_empty() {
                 caller.rule_note.set(rule.allowing_name(caller.is_allowed_by_policy(), settings.enforces_acls(caller)));
             }
-            Ok(Allowed { caller, permissions })
+            Ok(Allowed { caller, permissions, shared_path })
         }
         Err(CoreError::Rejected(error)) => Err(error),
         Err(stop) => return Err(stop),
@@ -257,11 +273,8 @@ fn check_as<'a>(
     let is_outsider = !has_grant && reached.excludes_outsider(view, caller, required)?;
     // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
     let is_owner_enforced = !caller.is(&reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
-    let lent = share::lent_bits(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or(0);
-    let shared_path = match required.posix.as_ref().filter(|_| lent & WRITE != 0) {
-        Some((path, _)) => share::Shares::of(view, &reached.address, &reached.bucket)?.written_by(caller, path),
-        None => None,
-    };
+    let share::Loan { bits: lent, path: shared_path } =
+        share::loan(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or_default();
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -294,8 +307,7 @@ impl Tx<'_> {
     /// Decides the command's request, or the key of a batch whose index is `item`.
     pub fn authorize(&mut self, required: &[RequiredAccess], item: Option<usize>) -> Result<(), CoreError> {
         let question = Question { required, item, extent: Extent::Limited, term: self.stamp.term };
-        let allowed = require(self.view, self.settings, &mut self.caller, question)?;
-        self.shared_path = allowed.permissions.and_then(|permissions| permissions.shared_path);
+        self.shared_path = require(self.view, self.settings, &mut self.caller, question)?.shared_path;
         Ok(())
     }
 

@@ -92,7 +92,7 @@ pub(crate) struct Permissions<'a> {
     pub(super) has_grant: bool,
     /// The permission bits that a share gives on every entry of the request.
     pub(super) lent: u32,
-    /// The path of that share, if the bits include the permission to write.
+    /// The path of the caller's widest share for writing that covers the request.
     pub(super) shared_path: Option<String>,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
@@ -181,15 +181,17 @@ impl Permissions<'_> {
             Err(CoreError::Rejected(_)) => prefix.into(),
             Err(stop) => return Err(stop),
         };
+        // A share does not extend into a trash below its path.
+        let enters_trash = |path: &[u8]| TrashPath::inside(path).is_some() && TrashPath::inside(&prefix).is_none();
+        let at = |path: &[u8]| match permissions.lent != 0 && enters_trash(path) {
+            true => Cow::Owned(Self { lent: 0, ..Self::clone(&permissions) }),
+            false => Cow::Borrowed(&*permissions),
+        };
         // The directories on the way to the prefix were checked with the request.
         let filter = |path: &[u8], row: &KeyRow| match view.passage(path, row) {
             Passage::Open if prefix.starts_with(path) => Passage::Open,
-            Passage::Open if permissions.allows_in_walk(&mut barriers.lock(), row, READ | EXECUTE, path) => {
-                Passage::Open
-            }
-            Passage::Open if TrashPath::inside(path).is_some() && TrashPath::inside(&prefix).is_none() => {
-                Passage::Skipped
-            }
+            Passage::Open if at(path).allows_in_walk(&mut barriers.lock(), row, READ | EXECUTE, path) => Passage::Open,
+            Passage::Open if enters_trash(path) => Passage::Skipped,
             Passage::Open => Passage::Closed,
             other => other,
         };

@@ -56,6 +56,11 @@ impl RequiredAccess {
         self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::MakeDirectory))
     }
 
+    /// Returns whether the target is the destination of a rename.
+    pub(crate) fn is_destination(&self) -> bool {
+        self.posix.as_ref().is_some_and(|(_, operations)| matches!(operations[..], [Operation::RenameTo { .. }]))
+    }
+
     /// Returns whether a new object may replace the target.
     pub(crate) fn overwrites(&self) -> bool {
         self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::Create { replace: true }))

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use ozone_common::acl::Right;
-use ozone_iam::{BucketAccess, Place, Policy, Share, may_contain_trash};
+use ozone_iam::{BucketAccess, Place, Policy, Share, TrashPath, may_contain_trash};
 
 use super::mode::Inode;
 use super::policy::BucketRulesCache;
 use super::{Caller, EXECUTE, Operation, READ, RequiredAccess, WRITE};
 use crate::core::command::Address;
-use crate::core::directories::path::Directory;
+use crate::core::directories::original;
+use crate::core::directories::path::{Directory, entry_path};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::identity::acl::owner_of;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
-use crate::tables::key::KeyRow;
 
 /// The shares of one bucket.
 pub(crate) struct Shares(Option<Arc<BucketAccess>>);
@@ -41,40 +41,53 @@ impl Shares {
         self.all().filter(move |share| if share.is_group { caller.is_in(&share.name) } else { caller.is(&share.name) })
     }
 
-    /// Returns the path of the caller's widest share for writing that covers `path`, or that is the folder of that name.
-    pub(super) fn written_by(&self, caller: &Caller, path: &[u8]) -> Option<String> {
-        let directory = [path, b"/"].concat();
-        let covering = self.held_by(caller).filter(|it| it.write && (it.covers(path) || it.covers(&directory)));
-        covering.map(|share| &share.path).min_by_key(|path| path.len()).cloned()
-    }
-
     /// Returns whether a move lets a share's holder read what she could not. The paths of directories end in `/`.
     pub(super) fn reveal(&self, from: &[u8], to: &[u8]) -> bool {
         self.all().any(|share| share.read && (share.covers(to) || share.is_within(to)) && !share.covers(from))
     }
 }
 
-/// Returns the permission bits that the caller's shares give her for `required`, or `None` if none concerns it. Only
-/// those count that `selects` accepts.
-pub(super) fn lent_bits(
+/// Returns the path of the widest share for writing that covers `path`, or that is the folder of that name.
+pub(super) fn widest_written<'a>(shares: impl Iterator<Item = &'a Share>, path: &[u8]) -> Option<String> {
+    let directory = [path, b"/"].concat();
+    let covering = shares.filter(|share| share.write && (share.covers(path) || share.covers(&directory)));
+    covering.map(|share| &share.path).min_by_key(|path| path.len()).cloned()
+}
+
+/// What the caller's shares give her for one request.
+#[derive(Default)]
+pub(super) struct Loan {
+    /// The permission bits that she has on every entry.
+    pub bits: u32,
+    /// The path of her widest share for writing, if the request writes there.
+    pub path: Option<String>,
+}
+
+/// Returns what the caller's shares give her for `required`, or `None` if none concerns it. Only those count that
+/// `selects` accepts.
+pub(super) fn loan(
     view: &NamespaceView<'_>,
     caller: &Caller,
     (address, bucket): (&Address, &BucketRow),
     required: &RequiredAccess,
     selects: fn(&Share) -> bool,
-) -> Result<Option<u32>, CoreError> {
+) -> Result<Option<Loan>, CoreError> {
     let Some((path, operations)) = required.posix.as_ref().filter(|_| caller.is_allowed_by_policy()) else {
         return Ok(None);
     };
-    let shares = Shares::of(view, address, bucket)?;
-    let shares = Vec::from_iter(shares.held_by(caller).filter(|share| selects(share)));
-    let is_past = |path: &[u8]| Place::parse(path, bucket.layout() == Layout::FileSystemOptimized).is_past();
-    if shares.is_empty() || is_past(path) {
+    let all = Shares::of(view, address, bucket)?;
+    let shares = Vec::from_iter(all.held_by(caller).filter(|share| selects(share)));
+    if shares.is_empty() {
         return Ok(None);
+    }
+    let lend = |bits| Loan { bits, path: None };
+    let is_past = |path: &[u8]| Place::parse(path, bucket.layout() == Layout::FileSystemOptimized).is_past();
+    if is_past(path) {
+        return Ok(bits_in_trash(view, caller, (address, bucket), (path, required.right), &shares)?.map(lend));
     }
     if let [Operation::StatAll(paths)] = &operations[..] {
         let is_readable = |path: &[u8]| !is_past(path) && shares.iter().any(|share| share.read && share.covers(path));
-        return Ok(paths.iter().all(|path| is_readable(path)).then_some(READ | EXECUTE));
+        return Ok(paths.iter().all(|path| is_readable(path)).then(|| lend(READ | EXECUTE)));
     }
     // A request can name a shared folder without its slash, but a file of that name is not shared.
     let directory = [path, &b"/"[..]].concat();
@@ -91,36 +104,57 @@ pub(super) fn lent_bits(
     let names_folder = shares.iter().any(|share| share.path.as_bytes() == directory) && is_directory()?;
     let covering = || shares.iter().filter(|share| share.covers(if names_folder { &directory } else { path }));
     let is_passage = matches!(operations[..], [Operation::Stat | Operation::Access(EXECUTE)]);
+    let written = |bits| Loan { bits, path: widest_written(shares.iter().copied(), path) };
     Ok(match required.right {
         // The permissions of a request on the root also serve for other paths.
-        _ if is_passage && path.is_empty() => Some(0),
-        Right::Read | Right::List if covering().any(|share| share.read) => Some(READ | EXECUTE),
-        Right::Delete if covering().any(|share| share.write) => Some(READ | WRITE | EXECUTE),
-        Right::Write | Right::Create if covering().any(|share| share.write) => Some(WRITE | EXECUTE),
-        _ if is_passage && (covering().next().is_some() || shares.iter().any(|it| it.is_within(path))) => Some(EXECUTE),
+        _ if is_passage && path.is_empty() => Some(lend(0)),
+        Right::Read | Right::List if covering().any(|share| share.read) => Some(lend(READ | EXECUTE)),
+        Right::Delete if covering().any(|share| share.write) => Some(written(READ | WRITE | EXECUTE)),
+        Right::Write | Right::Create if covering().any(|share| share.write) => Some(written(WRITE | EXECUTE)),
+        _ if required.is_destination() => Some(written(0)).filter(|loan| loan.path.is_some()),
+        _ if is_passage && (covering().next().is_some() || shares.iter().any(|it| it.is_within(path))) => {
+            Some(lend(EXECUTE))
+        }
+        _ => None,
+    })
+}
+
+/// Returns the permission bits with which the caller finds and takes back what she has deleted from one of `shares`.
+fn bits_in_trash(
+    view: &NamespaceView<'_>,
+    caller: &Caller,
+    bucket: (&Address, &BucketRow),
+    (path, right): (&[u8], Right),
+    shares: &[&Share],
+) -> Result<Option<u32>, CoreError> {
+    let is_own = TrashPath::parse(path).is_some_and(|trash| original::is_deleter(caller, &trash));
+    let mut shares = shares.iter().filter(|share| share.read && share.write).peekable();
+    if !is_own || Place::parse(path, true).is_in_snapshot || shares.peek().is_none() {
+        return Ok(None);
+    }
+    let name = match find_file_or_directory(view, bucket.1, path, None) {
+        Ok(Some(entry)) => original::recorded_of(&entry),
+        Ok(None) | Err(CoreError::Rejected(_)) => None,
+        Err(stop) => return Err(stop),
+    };
+    Ok(match (right, name.map(|name| shares.any(|share| share.covers(&name)))) {
+        (Right::Read | Right::List, Some(true)) => Some(READ | EXECUTE),
+        (Right::Delete, Some(true)) => Some(READ | WRITE | EXECUTE),
+        // The directories on the way are her own.
+        (Right::Read | Right::List, None) => Some(EXECUTE),
         _ => None,
     })
 }
 
 impl Tx<'_> {
-    /// Returns the row for the new directory `name` below `ancestors`, if only a share lets the caller create it and it
-    /// is the shared folder or is above it. Such a directory has its parent's owner and no mode, or she would control it.
-    pub fn new_directory_on_way(
-        &mut self,
-        bucket: &BucketRow,
-        ancestors: &[Arc<Directory>],
-        name: &[u8],
-    ) -> Result<Option<KeyRow>, CoreError> {
-        let Some(shared) = &self.shared_path else { return Ok(None) };
-        let names = ancestors.iter().map(|directory| &directory.name[..]).chain([name]);
-        let path = Vec::from_iter(names.flat_map(|name| &name[size_of::<u64>()..]).copied());
+    /// If the directory `name` below `ancestors` is a shared folder or is above it, and only the share lets the caller
+    /// create it, returns its parent's owner. She must not control such a directory.
+    pub fn owner_on_way(&self, bucket: &BucketRow, ancestors: &[Arc<Directory>], name: &[u8]) -> Option<String> {
+        let shared = self.shared_path.as_ref()?;
         let root = bucket.root();
         let parent = ancestors.last().map_or(&root, |parent| &parent.row);
         let may_write = Inode::new(owner_of(parent, bucket), parent).allows(&self.caller, false, WRITE);
-        if may_write || !shared.as_bytes().starts_with(&path) {
-            return Ok(None);
-        }
-        Ok(Some(KeyRow { owner: parent.owner.clone(), ..self.new_directory(bucket, ancestors, None)? }))
+        (!may_write && shared.as_bytes().starts_with(&entry_path(ancestors, name))).then(|| parent.owner.clone())
     }
 }
 
@@ -133,5 +167,5 @@ pub(super) fn enters_volume(
 ) -> Result<bool, CoreError> {
     let bucket = bucket::get(view, address.volume.as_str(), address.bucket.as_str())?;
     let Some(bucket) = bucket.filter(|bucket| bucket.link.is_none()) else { return Ok(false) };
-    Ok(lent_bits(view, caller, (address, &bucket), required, |share| share.enters_volume)?.is_some())
+    Ok(loan(view, caller, (address, &bucket), required, |share| share.enters_volume)?.is_some())
 }

@@ -11,7 +11,7 @@ use ozone_common::name::trash_home;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Original, TrashPath, without_trash_suffix};
 
-use super::path::{Directory, Entry, Path, child_row_name, innermost, resolve_directories};
+use super::path::{Directory, Entry, Path, child_row_name, entry_path, innermost, resolve_directories};
 use crate::core::command::{Address, Caller};
 use crate::core::snapshots::history::row_at;
 use crate::core::snapshots::snapshot;
@@ -102,14 +102,15 @@ fn can_contain(parent: Option<&[u8]>, path: &[u8]) -> bool {
     path.len() == parent.len() + 1 && parent.iter().zip(&path).all(is_same)
 }
 
-fn path_of(ancestors: &[Arc<Directory>]) -> Vec<u8> {
-    ancestors.iter().flat_map(|directory| &directory.name[size_of::<u64>()..]).copied().collect()
+/// Returns the recorded original of an entry.
+pub(crate) fn recorded_of(Entry { location, row }: &Entry) -> Option<Vec<u8>> {
+    let rows = location.ancestors.iter().map(|directory| &directory.row).chain([row]);
+    recorded_path(&entry_path(&location.ancestors, &location.name), rows)
 }
 
 /// Returns the recorded original of an entry, or else its own path.
-pub(crate) fn of_entry(Entry { location, row }: &Entry) -> Vec<u8> {
-    let path = [&path_of(&location.ancestors), &location.name[size_of::<u64>()..]].concat();
-    recorded_path(&path, location.ancestors.iter().map(|directory| &directory.row).chain([row])).unwrap_or(path)
+pub(crate) fn of_entry(entry: &Entry) -> Vec<u8> {
+    recorded_of(entry).unwrap_or_else(|| entry_path(&entry.location.ancestors, &entry.location.name))
 }
 
 /// Returns the record of `source` after a move into the directory with `ancestors`. It is empty unless that is a
@@ -126,7 +127,7 @@ pub(crate) fn record(
     if bucket.layout() != Layout::FileSystemOptimized || !records_moves(tx.stamp.layout) {
         return Ok(Bytes::new());
     }
-    let directory = path_of(ancestors);
+    let directory = entry_path(ancestors, b"");
     if TrashPath::parse(&directory).is_none_or(|trash| trash.typed.is_none()) {
         return Ok(Bytes::new());
     }

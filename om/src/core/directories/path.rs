@@ -253,10 +253,7 @@ impl Tx<'_> {
             }
             let name = child_row_name(parent, part, true);
             let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
-            let mut row = match self.new_directory_on_way(bucket, &ancestors, &name)? {
-                Some(row) => KeyRow { implicit, ..row },
-                None => KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request))? },
-            };
+            let mut row = KeyRow { implicit, ..self.new_directory(bucket, (&ancestors, &name), Some(request))? };
             if bucket.posix_permissions && trash::is_shared(key.as_bytes()) {
                 trash::protect_new_directory(bucket, key, &ancestors, &mut row);
             }
@@ -280,24 +277,36 @@ impl Tx<'_> {
         Ok((EntryLocation { name, ancestors }, existing))
     }
 
-    /// Returns the row for a new explicit directory, with a newly allocated ID.
+    /// Returns the row for the new explicit directory `name` below `ancestors`, with a newly allocated ID. One on the
+    /// [way to a share](Self::owner_on_way) has its parent's owner and no mode.
     pub fn new_directory(
         &mut self,
         bucket: &BucketRow,
-        ancestors: &[Arc<Directory>],
+        (ancestors, name): (&[Arc<Directory>], &[u8]),
         attributes: Option<NewAttributes>,
     ) -> Result<KeyRow, CoreError> {
+        let owner_on_way = self.owner_on_way(bucket, ancestors, name);
         let row = KeyRow {
             generation: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
             directory: self.next_directory_id().get(),
-            attributes: inherit::for_directory(bucket, ancestors, attributes),
+            attributes: inherit::for_directory(bucket, ancestors, attributes.filter(|_| owner_on_way.is_none())),
             owner: self.owner_for_new_row(bucket),
             acl: acl::for_new_directory(self.view, bucket, ancestors)?,
             ..KeyRow::default()
         };
-        self.with_enforced_owner(bucket, row)
+        let row = self.with_enforced_owner(bucket, row)?;
+        Ok(match owner_on_way {
+            Some(owner) => KeyRow { owner, ..row },
+            None => row,
+        })
     }
+}
+
+/// Returns the path of the entry below `ancestors` whose name in the table `key` is `name`, which may be empty.
+pub(crate) fn entry_path(ancestors: &[Arc<Directory>], name: &[u8]) -> Vec<u8> {
+    let names = ancestors.iter().map(|directory| &directory.name[..]).chain([name]);
+    names.flat_map(|name| name.iter().skip(size_of::<DirectoryId>())).copied().collect()
 }
 
 #[cfg(test)]

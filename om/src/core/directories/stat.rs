@@ -4,6 +4,7 @@ use bytes::{Buf, Bytes};
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{KeyName, split_snapshot};
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::Place;
 use ozone_kvstore::Read;
 use ozone_proto::inode::SNAPSHOTTABLE;
 use ozone_proto::om::v1 as om;
@@ -11,7 +12,7 @@ use prost::Message;
 
 use super::path::{Entry, EntryLocation};
 use super::tree::{find_file_or_directory, require_fso_layout};
-use super::{children, times};
+use super::{children, times, trash};
 use crate::core::command::Address;
 use crate::core::files::storage::PathPolicies;
 use crate::core::keys::condition::key_not_found;
@@ -23,10 +24,10 @@ use crate::core::snapshots::snapshottable::Snapshottable;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::corrupt;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::{self, UsageRow};
+use crate::tables::{corrupt, decode};
 
 /// The kind of entry that a path resolves to.
 enum Resolved {
@@ -237,10 +238,21 @@ pub(super) fn visit_page(
     }
     let id = BucketId(bucket.id);
     let directory = (id, DirectoryId(row.directory));
-    let found = match only {
+    let mut found = match only {
         None => children::page(view, directory, after, page_limit(limit), as_of)?,
         Some(paths) => children::named(view, directory, (after, page_limit(limit)), paths)?,
     };
+    if let Some(index) = found.rows.iter().position(|(name, _)| &name[size_of::<DirectoryId>()..] == b".Trash/") {
+        let parent = path.map_or(&[][..], |path| children::without_slash(path.as_bytes()));
+        let trash = [parent, if parent.is_empty() { b"" } else { b"/" }, b".Trash/"].concat();
+        let row = decode(key::TABLE, found.rows[index].1.clone())?;
+        if trash::is_hidden(view, id, (&Place::parse(&trash, true).path, &row), as_of)? {
+            found.rows.remove(index);
+        }
+        if found.rows.is_empty() && found.truncated {
+            found = children::page(view, directory, b".Trash", page_limit(limit), as_of)?;
+        }
+    }
     // All entries are decoded into one row, so that they share its allocations.
     let row = &mut KeyRow::default();
     for (mut name, encoded) in found.rows {

@@ -12,7 +12,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_common::name::{BucketName, KeyName, PURGED_HOME, VolumeName, trash_home};
 use ozone_common::time::Utc;
@@ -24,27 +24,54 @@ use ozone_kvstore::{Direction, Read};
 use super::inherit::{self, NewAttributes, NewEntry};
 use super::path::{Directory, Entry};
 use super::tree::{Arrival, find_file_or_directory};
-use super::{original, stat};
+use super::{children, original, stat};
 use crate::core::buckets::quota::is_nearly_full;
 use crate::core::command::{Address, Caller, Command, Rename};
 use crate::core::identity::acl::owner_of;
 use crate::core::maintenance::time_repair::SLACK_MS;
+use crate::core::snapshots::history::AsOf;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::decode;
-use crate::tables::key::KeyRow;
+use crate::tables::key::{self, KeyRow};
 
 const TRASH: &str = ".Trash";
 pub(crate) const CURRENT: &str = "Current";
 /// LIMIT: suffixes that one move to the trash tries.
 const SUFFIXES_MAX: usize = 1000;
+/// LIMIT: users' directories in a trash that [`is_hidden`] examines.
+const HOMES_MAX: usize = 100;
 /// How long a purged table is kept if the cluster has no trash interval.
 const PURGED_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Returns whether `path` is the bucket's `.Trash` or is inside it. Deletes of such paths are permanent.
 pub(crate) fn is_shared(path: &[u8]) -> bool {
     TrashPath::parse(path).is_some_and(|trash| trash.is_shared())
+}
+
+/// Returns whether the directory `row` at `path` is a trash of which the view skips a part. The listing of its parent
+/// leaves it out, or tools that copy a tree directory by directory would fail there.
+pub(crate) fn is_hidden(
+    view: &NamespaceView<'_>,
+    bucket: BucketId,
+    (path, row): (&[u8], &KeyRow),
+    as_of: AsOf,
+) -> Result<bool, CoreError> {
+    let Some(trash) = TrashPath::inside(path).filter(|trash| trash.root.len() + 1 == path.len()) else {
+        return Ok(false);
+    };
+    let is_hidden = !view.may_enter(path, row);
+    if is_hidden || !trash.is_shared() || !view.is_filtered() {
+        return Ok(is_hidden);
+    }
+    for (name, home) in children::page(view, (bucket, DirectoryId(row.directory)), b"", HOMES_MAX, as_of)?.rows {
+        let home: KeyRow = decode(key::TABLE, home)?;
+        if home.is_subdirectory() && !view.may_enter(&[path, &name[size_of::<DirectoryId>()..]].concat(), &home) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Checks that an entry stays protected if it moves to `path` below `ancestors`, and that is in a trash.

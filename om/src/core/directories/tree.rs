@@ -12,7 +12,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::inherit::NewEntry;
 use super::path::{
-    Entry, EntryLocation, Path, child_row_name, find, innermost, require_ancestors, resolve_directories,
+    Entry, EntryLocation, Path, child_row_name, entry_path, find, innermost, require_ancestors, resolve_directories,
 };
 use super::{original, times, trash};
 use crate::core::access::Destination;
@@ -95,10 +95,7 @@ pub(crate) fn create_directory(
     let (location, existing) = tx.prepare_location(&bucket, &KeyName::new(name)?, false, entry)?;
     match existing {
         None => {
-            let row = match tx.new_directory_on_way(&bucket, &location.ancestors, &location.name)? {
-                Some(row) => row,
-                None => tx.new_directory(&bucket, &location.ancestors, attributes)?,
-            };
+            let row = tx.new_directory(&bucket, (&location.ancestors, &location.name), attributes)?;
             tx.create_entry(id, &location, &row)?;
             tx.enqueue_directory_event(&bucket, EventType::Put, path, &row)?;
         }
@@ -202,6 +199,14 @@ pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, restored: Option<&By
             return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` already exists")).into());
         }
         remove_rename_target(tx, id, to, &existing, is_directory)?;
+    }
+    if is_directory
+        && tx.owner_on_way(&bucket, &ancestors, &target).is_some()
+        && original::recorded_of(&source) != Some(entry_path(&ancestors, &target))
+    {
+        let (user, reason) = (&tx.caller.user, "a grant covers what is in that folder; move the entries one by one");
+        let text = format!("user `{user}` may not move a directory to `{address}/{to}`: {reason}");
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
     }
     trash::check_destination(tx, &bucket, to, &ancestors)?;
     let in_trash = TrashPath::parse(to.as_bytes());
@@ -373,10 +378,7 @@ pub(crate) fn put_directory_marker(
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
     let KeyRow { directory, owner, acl, attributes, original_path, .. } = match &existing {
-        None => match tx.new_directory_on_way(bucket, &location.ancestors, &location.name)? {
-            Some(row) => row,
-            None => tx.new_directory(bucket, &location.ancestors, None)?,
-        },
+        None => tx.new_directory(bucket, (&location.ancestors, &location.name), None)?,
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);

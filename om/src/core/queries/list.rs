@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::name::KeyName;
+use ozone_iam::TrashPath;
 use ozone_kvstore::{Direction, Read, Rows, Table, prefix_end};
 use ozone_proto::om::v1 as om;
 
@@ -19,6 +20,7 @@ use super::walk::Walk;
 use crate::core::access::Permissions;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
+use crate::core::directories::trash;
 use crate::core::multipart::upload::upload_not_found;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, volume_not_found};
@@ -209,6 +211,14 @@ pub(crate) fn keys(
         }
         let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
         if common.is_none() && row.implicit {
+            continue;
+        }
+        if common.as_ref() == Some(&name)
+            && row.is_subdirectory()
+            && TrashPath::parse(prefix).is_none()
+            && trash::is_hidden(view, BucketId(bucket.id), (&name, &row), as_of)?
+        {
+            walk.skip_directory();
             continue;
         }
         if is_full {

@@ -165,7 +165,7 @@ pub(super) fn step(
             tx.enforces_quotas = true;
             let row = match data.filter(|_| !location.name.ends_with(b"/")) {
                 Some(data) => new_file(tx, &bucket, wanted, data)?,
-                None => tx.new_directory(&bucket, &location.ancestors, None)?,
+                None => tx.new_directory(&bucket, (&location.ancestors, &location.name), None)?,
             };
             tx.create_entry(id, &location, &wanted.apply_to(&bucket, &row))
         }
@@ -229,7 +229,7 @@ fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<
     let Some(row) = key::get(tx.view, site.id, &name)? else {
         // The stored mode 1 is 000.
         let attributes = Some(AttributesRow { mode: 1, ..AttributesRow::default() });
-        let row = KeyRow { attributes, acl: Vec::new(), ..tx.new_directory(&site.bucket, &[], None)? };
+        let row = KeyRow { attributes, acl: Vec::new(), ..tx.new_directory(&site.bucket, (&[], b""), None)? };
         return tx.create_entry(site.id, &EntryLocation { name, ancestors: Vec::new() }, &row);
     };
     let staging = Arc::new(Directory { id: DirectoryId(row.directory), name, row });

@@ -189,6 +189,18 @@ impl<'a> Evaluator<'a> {
         self.bucket.as_ref()?.access.policy.as_ref()?.index_of(self.rules().share_for(action, path)?)
     }
 
+    /// Returns whether a share lets the caller change the entry at `path`, or the one that she has deleted to there.
+    pub fn is_shared_for_writing(&self, path: &[u8]) -> Result<bool, CoreError> {
+        let rules = self.rules();
+        if !rules.shares().any(|share| share.write) {
+            return Ok(false);
+        }
+        let original = self.original(Action::DeleteObject, path)?;
+        let directory = [original.as_ref().map_or(path, |original| &original.path), b"/"].concat();
+        let is_shared = |name| rules.share_for(Action::DeleteObject, name).is_some();
+        Ok(is_shared(&directory) || is_shared(&directory[..directory.len() - 1]))
+    }
+
     /// See [`ozone_iam::Evaluator::needs_allow`].
     pub fn needs_allow(&self, action: Action) -> bool {
         self.rules().needs_allow(action)
@@ -486,6 +498,23 @@ impl<'a> Evaluator<'a> {
         Ok(self.decide_with(action, query, original.as_ref()))
     }
 
+    /// Returns whether `action` serves the caller to find or take back what she has deleted from one of her shares.
+    fn is_undo(&self, action: Action, query: Query<'_>, original: Option<&Original>) -> bool {
+        let rules = self.rules();
+        let path = query.key.or(query.listing.map(|(prefix, _)| prefix)).filter(|_| rules.scope.has_directories);
+        let Some(trash) = path.and_then(TrashPath::parse).filter(|trash| rules.is_deleter(trash)) else { return false };
+        let mut shares = rules.shares().filter(|share| share.read && share.write);
+        match (action, original.and_then(Original::recorded), trash.typed) {
+            (Action::GetObject | Action::ListBucket | Action::DeleteObject, Some(original), _) => {
+                shares.any(|share| share.covers(original))
+            }
+            (Action::ListBucket, None, typed) if query.listing.is_some_and(|(_, delimiter)| delimiter == b"/") => {
+                shares.any(|share| typed.is_none_or(|typed| share.is_within(typed) || share.covers(typed)))
+            }
+            _ => false,
+        }
+    }
+
     fn decide_with(&self, action: Action, query: Query<'_>, original: Option<&Original>) -> Verdict {
         // A row without an owner belongs to the bucket's owner.
         let owner = match (query.row, &self.bucket) {
@@ -497,6 +526,10 @@ impl<'a> Evaluator<'a> {
         let subject = ozone_iam::Query { key: query.key, prefix, owner, acl, is_present: query.present.is_some() };
         let (rules, context) = (self.rules(), self.conditions(query));
         let verdict = if self.is_on_originals { Verdict::Allowed } else { rules.decide(action, subject, &context) };
+        let verdict = match verdict {
+            Verdict::Unmatched | Verdict::Undecided if self.is_undo(action, query, original) => Verdict::Allowed,
+            verdict => verdict,
+        };
         original.map_or(verdict, |original| verdict.min(rules.decide_original(action, subject, original, &context)))
     }
 }

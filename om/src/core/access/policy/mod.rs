@@ -57,7 +57,6 @@ struct Check {
 pub struct Policies(Option<Arc<Check>>);
 
 /// What S3's rules say about a request that they do not refuse.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// Nothing is left for the OM to evaluate, or it confirms the gateway's result.
     Unchanged,
@@ -65,6 +64,8 @@ pub(super) enum Outcome {
     Allowed,
     /// No rule applies.
     Undecided,
+    /// A share allows a rename at this one of its two paths, and no rule applies at the other.
+    SharedSide(Bytes),
     /// No rule allows the original path, whatever the gateway has found for the path in the trash.
     Withdrawn,
 }
@@ -102,7 +103,10 @@ impl Policies {
         let Some(check) = &self.0 else { return Ok(Outcome::Unchanged) };
         if check.standard != Standard::OriginalsOnly {
             let Some(evaluator) = check.evaluator(view, term)? else { return Ok(Outcome::Undecided) };
-            return Ok(if check.allows(&evaluator, item)? { Outcome::Allowed } else { Outcome::Undecided });
+            if check.allows(&evaluator, item)? {
+                return Ok(Outcome::Allowed);
+            }
+            return Ok(check.shared_side(&evaluator)?.map_or(Outcome::Undecided, Outcome::SharedSide));
         }
         let needs = item.map_or(&check.needs.grants[..], |index| check.item(index));
         if needs.iter().any(|(_, target)| may_be_in_trash(target.path()))
@@ -196,6 +200,20 @@ impl Check {
             allows &= verdict == Verdict::Allowed;
         }
         Ok(allows)
+    }
+
+    /// If the request is a rename, returns the path at which a share allows it.
+    fn shared_side(&self, evaluator: &Evaluator<'_>) -> Result<Option<Bytes>, CoreError> {
+        let Some((_, Target::MovedTree(from, to))) = self.needs.grants.last() else { return Ok(None) };
+        for path in [from, to] {
+            if evaluator.is_shared_for_writing(path)? {
+                let needs = Vec::from_iter(self.needs.grants.iter().filter(|(_, it)| it.path() == path).cloned());
+                if self.decide(evaluator, &needs)? {
+                    return Ok(Some(path.clone()));
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn allows(&self, evaluator: &Evaluator<'_>, item: Option<usize>) -> Result<bool, CoreError> {
