@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from suites.access_model.model import FILESYSTEMS, Group, Statement, User
 from suites.access_model.modes import parent
-from suites.access_model.protocols import PROTOCOLS
+from suites.access_model.protocols import PROTOCOLS, Refused
 from suites.access_model.topics.topic import Topic, inline
 
 FOLDERS = ["", "a/", "a/b/", "a/b/c/", "ab/", "d/"]
@@ -58,6 +58,8 @@ class Shares(Topic):
 
     def finish(self) -> None:
         self.send_requests()
+        if self.is_tree:
+            self.check_missing_folder(self.random.choice(self.others))
 
     def change_grants(self, revokes: float) -> None:
         for _ in range(CHANGES):
@@ -87,6 +89,8 @@ class Shares(Topic):
             protocols = [name for name in PROTOCOLS if self.is_tree or name not in FILESYSTEMS]
             check = self.random.choice([self.check_operation] * 3 + [self.check_listing, self.check_past])
             check(user, self.random.choice(protocols))
+        for user in self.others if self.is_tree else []:
+            self.check_trash(user, self.random.choice(sorted(self.files)))
         for path in self.random.sample(FOLDERS + sorted(self.files), 3):
             self.check_holders(path)
         for user in self.others:
@@ -122,6 +126,53 @@ class Shares(Topic):
     def check_past(self, user: User, protocol: str) -> None:
         request = self.request(protocol, user, "read", f".snapshot/old/{self.random.choice(FILES)}")
         self.decide(f"a read in a snapshot over {protocol}", False, self.send, user, request)
+
+    def move(self, user: User, source: str, target: str) -> bool:
+        self.native(user, "RenameKey", **{"from": source.encode(), "to": target.encode()})
+        return True
+
+    def check_trash(self, user: User, key: str) -> None:
+        """Only its deleter reaches a file in the trash, and only if she could read it."""
+        delete = {"path": key.encode(), "to_trash": True, "has_client_trash": True}
+        try:
+            path = self.native(user, "DeletePath", **delete).trash.decode()
+        except Refused as refusal:
+            self.compare("a move to the trash", False, self.has(user, "rw", key), user.name, key, refusal)
+            return
+        self.compare("a move to the trash", True, self.has(user, "w", key), user.name, key)
+        for other in self.others:
+            read = self.request("grpc", other, "read", path)
+            self.decide("a read in the trash", other is user and self.has(user, "r", key), self.send, other, read)
+            if other is not user:
+                erase = {"path": f".Trash/{user.name}".encode(), "recursive": True}
+                self.decide("erasing another's trash", False, self.native, other, "DeletePath", **erase)
+                if self.has(other, "r", ""):
+                    self.check(".Trash/" not in self.entries(other, "s3", ""), "a listing has a closed trash", key)
+        if not self.decide("a move from the trash", self.has(user, "rw", key), self.move, user, path, key):
+            self.move(self.admin, path, key)
+        self.native(self.admin, "DeletePath", path=b".Trash", recursive=True)
+
+    def check_missing_folder(self, user: User) -> None:
+        """A shared folder and its parents never belong to the user who creates them."""
+        if self.has(user, "w", ""):
+            return
+        for path in ("his/", "m/n/"):
+            self.native(self.owner, "ChangeShare", share={"name": user.name, "path": path, "read": True, "write": True})
+        self.native(user, "CreateDirectory", path=b"his/own")
+        self.native(self.owner, "CreateDirectory", path=b"m")
+        target = self.random.choice(["m/n", "m/n/"])
+        self.decide("a move onto a shared folder", False, self.move, user, "his/own", target)
+        self.native(self.owner, "DeletePath", path=b"m")
+        method, fields = self.random.choice(
+            [
+                ("CreateDirectory", {"path": target.encode()}),
+                ("CommitKey", {"key": b"m/n/", **inline(b"")}),
+                ("CommitKey", {"key": b"m/n/f", **inline(b"data")}),
+            ]
+        )
+        self.native(user, method, **fields)
+        owners = {self.native(self.admin, "GetStatus", path=path).info.owner for path in (b"m", b"m/n")}
+        self.check(user.name not in owners, "a shared folder belongs to its grantee", method, fields)
 
     def check_listing(self, user: User, protocol: str) -> None:
         folder, protocol = self.random.choice(FOLDERS), "webhdfs" if protocol == "hdfs" else protocol
