@@ -107,7 +107,8 @@ def ozone_accesses(step):
             return [("delete", entry) for entry in bucket.tree(key)]
         case "rename":
             sources = [(access, old) for old in step.moves for access in ("read", "delete")]
-            return sources + [("create", new) for new in step.moves.values()]
+            replaced = [("write", step.target)] * (step.protocol == "s3")
+            return sources + replaced + [("create", new) for new in step.moves.values()]
     accesses = {
         "read": ["read"],
         "write": ["create", "write"],

@@ -61,5 +61,5 @@ pub use place::{Original, Place, TRASH_SUFFIX_DIGITS, TrashPath, UNNAMED, may_co
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, intersection};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use service::ServiceAction;
-pub use share::{Share, way, with_shares};
+pub use share::{Share, allow_both, way, with_shares};
 pub use stored::{BucketAccess, acl_from_om, stored_identity_policy, stored_session_policy};

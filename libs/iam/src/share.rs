@@ -165,6 +165,12 @@ fn parse_path(resource: &str, bucket: &str) -> Option<String> {
     (folder.is_some() == is_folder).then_some(path)
 }
 
+/// Returns whether those of `shares` that `selects` accepts allow both reading and writing.
+pub fn allow_both<'a>(shares: impl Iterator<Item = &'a Share>, selects: impl Fn(&Share) -> bool) -> bool {
+    let selected = shares.filter(|share| selects(share));
+    selected.fold((false, false), |(read, write), share| (read || share.read, write || share.write)) == (true, true)
+}
+
 /// Returns the entries of a listing of `prefix`, with the delimiter `/`, that lead to one of `shares`. They are whole
 /// keys, and those of folders end in `/`.
 pub fn way<'a>(shares: impl Iterator<Item = &'a Share>, prefix: &[u8], has_directories: bool) -> BTreeSet<&'a [u8]> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ozone_common::acl::Right;
-use ozone_iam::{BucketAccess, Place, Policy, Share, TrashPath, may_contain_trash};
+use ozone_iam::{BucketAccess, Place, Policy, Share, TrashPath, allow_both, may_contain_trash};
 
 use super::mode::Inode;
 use super::policy::BucketRulesCache;
@@ -128,8 +128,7 @@ fn bits_in_trash(
     shares: &[&Share],
 ) -> Result<Option<u32>, CoreError> {
     let is_own = TrashPath::parse(path).is_some_and(|trash| original::is_deleter(caller, &trash));
-    let mut shares = shares.iter().filter(|share| share.read && share.write).peekable();
-    if !is_own || Place::parse(path, true).is_in_snapshot || shares.peek().is_none() {
+    if !is_own || Place::parse(path, true).is_in_snapshot || !allow_both(shares.iter().copied(), |_| true) {
         return Ok(None);
     }
     let name = match find_file_or_directory(view, bucket.1, path, None) {
@@ -137,7 +136,7 @@ fn bits_in_trash(
         Ok(None) | Err(CoreError::Rejected(_)) => None,
         Err(stop) => return Err(stop),
     };
-    Ok(match (right, name.map(|name| shares.any(|share| share.covers(&name)))) {
+    Ok(match (right, name.map(|name| allow_both(shares.iter().copied(), |share| share.covers(&name)))) {
         (Right::Read | Right::List, Some(true)) => Some(READ | EXECUTE),
         (Right::Delete, Some(true)) => Some(READ | WRITE | EXECUTE),
         // The directories on the way are her own.

@@ -7,7 +7,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{
-    Action, BucketAccess, Observer, Original, Policy, Statements, TrashPath, Verdict, is_federated_name,
+    Action, BucketAccess, Observer, Original, Policy, Statements, TrashPath, Verdict, allow_both, is_federated_name,
     may_contain_trash,
 };
 use ozone_kvstore::Read;
@@ -503,13 +503,14 @@ impl<'a> Evaluator<'a> {
         let rules = self.rules();
         let path = query.key.or(query.listing.map(|(prefix, _)| prefix)).filter(|_| rules.scope.has_directories);
         let Some(trash) = path.and_then(TrashPath::parse).filter(|trash| rules.is_deleter(trash)) else { return false };
-        let mut shares = rules.shares().filter(|share| share.read && share.write);
         match (action, original.and_then(Original::recorded), trash.typed) {
             (Action::GetObject | Action::ListBucket | Action::DeleteObject, Some(original), _) => {
-                shares.any(|share| share.covers(original))
+                allow_both(rules.shares(), |share| share.covers(original))
             }
             (Action::ListBucket, None, typed) if query.listing.is_some_and(|(_, delimiter)| delimiter == b"/") => {
-                shares.any(|share| typed.is_none_or(|typed| share.is_within(typed) || share.covers(typed)))
+                allow_both(rules.shares(), |share| {
+                    typed.is_none_or(|typed| share.is_within(typed) || share.covers(typed))
+                })
             }
             _ => false,
         }
