@@ -10,6 +10,7 @@ use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::{Error, check_ranges};
 use ozone_rpc::address_range::AddressRange;
 use ozone_rpc::background::TaskList;
+use ozone_rpc::local_trust::LocalTrust;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,7 @@ pub struct Config {
     /// Whether to issue delegation tokens to clients that request them even if `security.enabled` is false.
     pub always_issue_tokens: bool,
     /// Addresses or CIDR ranges whose clients may use simple authentication although `security.enabled` is true. Such a
-    /// client can claim any user name, including an admin's.
+    /// client can claim any user name, including an admin's. On loopback, `security.trusted_users` applies too.
     #[serde(deserialize_with = "ozone_common::config::list::values")]
     pub simple_auth_networks: Vec<AddressRange>,
     /// The levels of `hadoop.rpc.protection` that clients may choose. Simple authentication protects nothing, so it
@@ -113,6 +114,9 @@ pub struct Config {
     /// may connect from other hosts.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The Unix users and host names that are trusted without a credential.
+    #[serde(skip)] // Set from the section `security` when the role starts.
+    pub local_trust: LocalTrust,
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
@@ -210,6 +214,7 @@ impl Default for Config {
             kerberos: ozone_gssapi::Config::default(),
             client: Tuning::default(),
             security_enabled: false,
+            local_trust: LocalTrust::default(),
             limits: Limits::default(),
             state_directory: None,
             updates: Updates::default(),

@@ -15,6 +15,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::peer::read_private;
 use ozone_common::telemetry::{Collector, Scraper};
 use ozone_kvstore::Read;
+use ozone_rpc::local_trust::LocalTrust;
 use ozone_rpc::status_http::TokenCheck;
 use tokio_util::sync::CancellationToken;
 
@@ -58,7 +59,7 @@ impl Sample {
 pub(crate) async fn run<L: Log>(service: Arc<SiteService<L>>, shutdown: CancellationToken) {
     let _collector = Collector::register_by_scraper(move |scraper| {
         if service.shared.log.state().leader
-            && let Err(error) = report(&service.shared.log.view(), &service.shared.config, scraper)
+            && let Err(error) = report(&service.shared.log.view(), scraper)
                 .and_then(|()| report_sites(&service, scraper))
                 .map_err(Error::from)
         {
@@ -89,12 +90,12 @@ pub(crate) fn token_check(file: PathBuf) -> TokenCheck {
     })
 }
 
-/// Returns whether `scraper` gets the series that name buckets.
-fn shows_names(config: &Config, scraper: Scraper) -> bool {
-    scraper == Scraper::Authenticated || config.metrics_token_file.is_none() && !config.security_enabled
+/// Returns the local clients that get the series that name buckets without a token, if any do.
+pub(crate) fn trust_without_token(config: &Config) -> Option<LocalTrust> {
+    (config.metrics_token_file.is_none() && !config.security_enabled).then(|| config.local_trust.clone())
 }
 
-fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), CoreError> {
+fn report(view: &dyn Read, scraper: Scraper) -> Result<(), CoreError> {
     let mut samples = Vec::new();
     let mut keys = 0.0;
     let mut bytes = 0.0;
@@ -121,7 +122,7 @@ fn report(view: &dyn Read, config: &Config, scraper: Scraper) -> Result<(), Core
     for (kind, bytes) in space::by_kind(&split) {
         gauge!("ozone_om_space_bytes", "kind" => kind).set(bytes as f64);
     }
-    if !shows_names(config, scraper) {
+    if scraper == Scraper::Anonymous {
         return Ok(());
     }
     for index in select(&samples) {
@@ -150,8 +151,7 @@ fn report_sites<L: Log>(service: &SiteService<L>, scraper: Scraper) -> Result<()
     let describe = service.site_describer();
     let mut all = Vec::from_iter(ClusterRow::get(&view)?.map(|row| ("/".to_owned(), service.describe_cluster(row))));
     for site in Site::all(&view)? {
-        let bucket =
-            if shows_names(&service.shared.config, scraper) { site.address.to_string() } else { site.id.to_string() };
+        let bucket = if scraper == Scraper::Authenticated { site.address.to_string() } else { site.id.to_string() };
         all.push((bucket, describe(&view, &site)?));
     }
     for (bucket, status) in all {
@@ -193,13 +193,12 @@ mod tests {
 
     #[test]
     fn names_need_the_token_if_it_is_set_or_the_cluster_is_secure() {
-        for (security_enabled, has_token, is_public) in
+        for (security_enabled, has_token, is_shown) in
             [(false, false, true), (true, false, false), (false, true, false)]
         {
             let metrics_token_file = has_token.then(PathBuf::new);
             let config = Config { security_enabled, metrics_token_file, ..Config::default() };
-            let shown = [Scraper::Anonymous, Scraper::Authenticated].map(|by| shows_names(&config, by));
-            assert_eq!(shown, [is_public, true], "{security_enabled} {has_token}");
+            assert_eq!(trust_without_token(&config).is_some(), is_shown, "{security_enabled} {has_token}");
         }
     }
 

@@ -10,6 +10,7 @@ use ozone_common::{Error, check_ranges};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_rpc::address::MemberAddress;
 use ozone_rpc::background::TaskList;
+use ozone_rpc::local_trust::LocalTrust;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -120,6 +121,9 @@ pub struct Config {
     /// Whether all connections must authenticate. If false, the OM binds only to loopback addresses.
     #[serde(skip)] // Copied from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The Unix users and host names that are trusted without a credential.
+    #[serde(skip)] // Set from the section `security` when the role starts.
+    pub local_trust: LocalTrust,
     /// The filesystem gateway's root, as `/VOLUME/BUCKET`. Only admins and gateways may create it.
     #[serde(skip)] // Copied from `fs.root`.
     pub filesystem_root: String,
@@ -180,6 +184,7 @@ impl Default for Config {
             trash_interval: TimeSpan::secs(0),
             beginning: StartMode::default(),
             security_enabled: false,
+            local_trust: LocalTrust::default(),
             filesystem_root: String::new(),
             filesystem_root_mode: ozone_proto::inode::DIRECTORY_MODE,
             kms: ozone_kms::Settings::default(),

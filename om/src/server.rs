@@ -216,6 +216,7 @@ pub(crate) async fn serve<L: Log>(
     let (rpc_address, http_address) = listeners.addresses()?;
     let mut sessions =
         SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
+    sessions.local_trust = config.local_trust.clone();
     let kms = ozone_kms::find(&config.kms, &env)?;
     let shared = Shared::new(log, config, credentials.cluster, env, scm);
     let om = Arc::new(Om::new(shared, credentials.keys().clone(), kms));
@@ -248,6 +249,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(grant_expiry::run_loop(om.shared.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(notify::run_loop(om.access.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(housekeeping::run_loop(om.files.clone(), wakers.clone(), shutdown.clone()));
+    tasks.spawn(crate::background::ldap::run_loop(om.shared.clone(), shutdown.clone()));
     tasks.spawn(migrate::run_loop(om.shared.clone(), shutdown.clone()));
     tasks.spawn(crate::bucket_metrics::run(om.sites.clone(), shutdown.clone()));
     tasks.spawn(inline_size::run_loop(om.buckets.clone(), shutdown.clone()));
@@ -274,7 +276,8 @@ pub(crate) async fn serve<L: Log>(
     let throttle = Arc::new(ozone_rpc::login_throttle::LoginThrottle::new("status", om.shared.env.clock.clone()));
     let token =
         om.shared.config.metrics_token_file.clone().map(|file| (crate::bucket_metrics::token_check(file), throttle));
-    let checks = status_http::Checks { ready: readiness_check(om.shared.clone()), warnings, token };
+    let local_trust = crate::bucket_metrics::trust_without_token(&om.shared.config);
+    let checks = status_http::Checks { ready: readiness_check(om.shared.clone()), warnings, token, local_trust };
     let status = status_http::serve_checks(listeners.status, checks, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");

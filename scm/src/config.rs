@@ -9,6 +9,7 @@ use ozone_consensus::network::{StartMode, check_address};
 use ozone_proto::scm::v1::AuthoritySeed;
 use ozone_rpc::address::MemberAddress;
 use ozone_rpc::background::TaskList;
+use ozone_rpc::local_trust::LocalTrust;
 use serde::{Deserialize, Serialize};
 
 /// Valid range of the balancer's threshold, as a fraction of disk capacity.
@@ -38,6 +39,9 @@ pub struct Config {
     /// Whether all connections are authenticated. If false, the SCM listens only on loopback addresses.
     #[serde(skip)] // set from `security.enabled`, which all roles share
     pub security_enabled: bool,
+    /// The Unix users and host names that are trusted without a credential.
+    #[serde(skip)] // Set from the section `security` when the role starts.
+    pub local_trust: LocalTrust,
     /// The initial roots and keys, if the cluster uses certificates. The leader imports what its tables lack.
     #[serde(skip)] // read from the certificate directory
     pub seed: Option<AuthoritySeed>,
@@ -130,6 +134,7 @@ impl Default for Config {
             http_bind: "127.0.0.1:9876".into(),
             beginning: StartMode::default(),
             security_enabled: false,
+            local_trust: LocalTrust::default(),
             seed: None,
             certificate_lifetime: TimeSpan::hours(30 * 24),
             admin_certificate_lifetime: TimeSpan::hours(365 * 24),

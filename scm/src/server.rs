@@ -193,18 +193,20 @@ pub(crate) async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
     let (rpc_address, http_address) = listeners.addresses()?;
+    let local_trust = config.local_trust.clone();
     let scm = Scm::new(config, credentials.cluster, env.clone(), log, wakeups)?;
     leadership::refresh(&scm).await;
     let tasks = TaskTracker::new();
 
     let heartbeats = HeartbeatService {
         scm: scm.clone(),
-        authenticator: Arc::new(PeerAuthenticator::new(heartbeat::SERVICE, credentials.clone(), false)),
+        authenticator: Arc::new(PeerAuthenticator::new(heartbeat::SERVICE, credentials.clone(), None)),
         tasks: tasks.clone(),
         shutdown: shutdown.clone(),
     };
     let tls = credentials.tls().cloned();
-    let sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials.clone(), env, shutdown.clone());
+    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials.clone(), env, shutdown.clone());
+    sessions.local_trust = local_trust;
     let handler = Arc::new(RequestHandler(scm.clone()));
     let routes = grpc::Routes::new(service(sessions.clone(), handler.clone())).add_service(
         HeartbeatsServer::new(heartbeats)

@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use ozone_rpc::address::check_host;
+use ozone_rpc::local_trust::{LocalTrust, Trusted};
+
 use crate::{Error, Role, Settings};
 
 /// The default of `cluster.certificates`, relative to the settings file.
@@ -34,6 +37,48 @@ impl Settings {
         self.s3.security_enabled = secure;
         self.fs.security_enabled = secure;
         self.console.security_enabled = secure;
+    }
+
+    /// Returns the Unix users and host names that the roles trust without a credential.
+    ///
+    /// # Errors
+    /// Returns [`Error::Settings`] if a user does not exist or a host name is invalid.
+    pub fn local_trust(&self) -> Result<LocalTrust, Error> {
+        let users = match self.trusted_names(self.security.trusted_users.as_deref()) {
+            Some(names) => Trusted::Listed(names.iter().map(|name| user_id(name)).collect::<Result<_, _>>()?),
+            None => Trusted::All,
+        };
+        let hosts = match self.trusted_names(self.security.trusted_hosts.as_deref()) {
+            Some(names) => {
+                for name in names {
+                    check_host("security.trusted_hosts", name).map_err(|error| Error::Settings(error.message))?;
+                }
+                let advertised = Some(&self.fs.host).filter(|host| !host.is_empty());
+                Trusted::Listed(names.iter().chain(advertised).cloned().collect())
+            }
+            None => Trusted::All,
+        };
+        Ok(LocalTrust { users, hosts })
+    }
+
+    /// Copies [`Self::local_trust`] to the sections of the roles that accept claimed names.
+    pub(crate) fn share_local_trust(&mut self) -> Result<(), Error> {
+        let trust = self.local_trust()?;
+        for own in [&mut self.om.local_trust, &mut self.scm.local_trust, &mut self.fs.local_trust] {
+            own.clone_from(&trust);
+        }
+        Ok(())
+    }
+
+    /// Applies the default to a list of trusted names. Returns `None` if all names are trusted.
+    fn trusted_names<'a>(&self, setting: Option<&'a [String]>) -> Option<&'a [String]> {
+        match setting {
+            Some(names) if names.iter().any(|name| name == "*") => None,
+            Some(names) => Some(names),
+            // Only `fs.simple_auth_networks` admits a claimed name, and it stands for every program in its networks.
+            None if self.security.enabled => None,
+            None => Some(&[]),
+        }
     }
 
     /// Returns the certificate directory of `role`, or `None` if the cluster has no certificates.
@@ -78,6 +123,12 @@ impl Settings {
     }
 }
 
+/// Returns the ID of a Unix user, who is given by name or ID.
+fn user_id(user: &str) -> Result<u32, Error> {
+    let id = user.parse().ok().or_else(|| uzers::get_user_by_name(user).map(|entry| entry.uid()));
+    id.ok_or_else(|| Error::Settings(format!("security.trusted_users: failed to find the Unix user `{user}`")))
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -91,6 +142,23 @@ mod tests {
         let file = directory.join("ozone.toml");
         Env::system().disk.write_atomic(&file, text.as_bytes()).unwrap();
         Settings::load(&Sources { file: Some(file), ..Sources::default() })
+    }
+
+    #[test]
+    fn trusts_the_listed_users_and_hosts() {
+        let root = tempfile::tempdir().unwrap();
+        let trust = |text: &str| load(root.path(), text).unwrap().local_trust().map_err(|error| error.to_string());
+        let all = LocalTrust { users: Trusted::All, hosts: Trusted::All };
+        assert_eq!(trust(""), Ok(LocalTrust::default()));
+        assert_eq!(trust("security = { trusted_users = '*', trusted_hosts = 'a,*' }"), Ok(all.clone()));
+        assert_eq!(trust("cluster.certificates = 'certificates'"), Ok(all));
+        let empty = "cluster.certificates = 'certificates'\nsecurity = { trusted_users = [], trusted_hosts = [] }";
+        assert_eq!(trust(empty), Ok(LocalTrust::default()));
+        let listed = trust("fs.host = 'b'\nsecurity = { trusted_users = 'root,1234', trusted_hosts = 'a' }").unwrap();
+        assert_eq!(listed.users, Trusted::Listed(vec![0, 1234]));
+        assert_eq!(listed.hosts, Trusted::Listed(vec!["a".into(), "b".into()]));
+        assert!(trust("security.trusted_users = 'no-such-user'").unwrap_err().contains("`no-such-user`"));
+        assert!(trust("security.trusted_hosts = 'a:14000'").unwrap_err().contains("without a scheme or a port"));
     }
 
     #[test]

@@ -117,6 +117,7 @@ async fn start_with(
     known_managers.share(&credentials);
     let scms = credentials.membership().scm.with_seeds(&settings.scm_addresses(role));
     let (mut settings, link, following) = crate::stored::follow(role, settings, scms, &credentials, &env).await?;
+    settings.share_local_trust()?;
     settings.share_updates();
     let tasks = settings.share_new_task_list();
     let task_metrics = crate::task_metrics::register(role.command(), tasks.clone());

@@ -20,8 +20,8 @@ use crate::connect::block_on;
 use crate::render::TEXT_OUTPUT;
 
 /// The warning for a new cluster without certificates.
-pub const INSECURE_WARNING: &str = "the cluster is insecure: it listens only on loopback addresses, and every user of \
-    this machine can act as an admin; to secure it, set `cluster.certificates` and run `ozone init --migrate`";
+pub const INSECURE_WARNING: &str = "the cluster is insecure: it listens only on loopback addresses, and its Unix user \
+    and root can act as an admin; to secure it, set `cluster.certificates` and run `ozone init --migrate`";
 
 /// The options of `ozone init` that apply to a cluster with managers.
 pub struct Request<'a> {

@@ -20,6 +20,7 @@ pub(crate) use ozone_common::telemetry::Protocol;
 use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::login_throttle::Client;
+use ozone_rpc::socket_owner::SocketOwner;
 
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -40,6 +41,7 @@ pub(crate) enum AuthMethod {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Origin {
     pub address: IpAddr,
+    pub owner: SocketOwner,
     pub protocol: Protocol,
     /// Whether the connection uses TLS or SASL's `privacy`.
     pub is_encrypted: bool,
@@ -59,7 +61,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// Accepts the name that a client without credentials claims, if SIMPLE authentication is allowed for the client.
     pub fn simple(config: &Config, origin: Origin, user: &str) -> HdfsResult<Self> {
-        check_simple_allowed(config, origin.address)?;
+        check_simple_allowed(config, origin)?;
         Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Simple, origin })
     }
 
@@ -75,7 +77,7 @@ impl Caller {
 
     /// Creates the context for one call to the cluster on behalf of this caller.
     pub fn context(&self, gateway: &Gateway) -> CallContext {
-        let Origin { address, protocol, is_encrypted } = self.origin;
+        let Origin { address, protocol, is_encrypted, .. } = self.origin;
         let mut ctx = gateway.context(&self.user).with_origin(address, "").with_protocol(protocol, is_encrypted);
         if let Some(real_user) = &self.real_user {
             ctx = ctx.with_real_user(real_user);
@@ -96,11 +98,15 @@ fn checked_name(user: &str) -> HdfsResult<Arc<str>> {
     Ok(user.into())
 }
 
-/// Checks that a client at `peer` may use SIMPLE authentication. It must be in `fs.simple_auth_networks`, or on
-/// loopback with security disabled.
-pub(crate) fn check_simple_allowed(config: &Config, peer: IpAddr) -> HdfsResult<()> {
-    let is_local = !config.security_enabled && peer.to_canonical().is_loopback();
-    if is_local || config.simple_auth_networks.iter().any(|network| network.contains(peer)) {
+/// Checks that a client may use SIMPLE authentication. It must be in `fs.simple_auth_networks`, or on loopback with
+/// security disabled. On loopback, its Unix user must also be trusted.
+pub(crate) fn check_simple_allowed(config: &Config, origin: Origin) -> HdfsResult<()> {
+    let is_listed = config.simple_auth_networks.iter().any(|network| network.contains(origin.address));
+    if origin.address.to_canonical().is_loopback() && (is_listed || !config.security_enabled) {
+        let checked = config.local_trust.check_user(origin.owner);
+        return checked.map_err(|error| HdfsError::new(Exception::AccessControl, error.message));
+    }
+    if is_listed {
         return Ok(());
     }
     let text = "SIMPLE authentication is not enabled: use Kerberos or a delegation token (see `ozone sh token get`)";
@@ -116,7 +122,7 @@ pub(crate) fn audit_refusal(origin: Origin, user: &str, error: &HdfsError) {
     let who = &user[..user.floor_char_boundary(USER_LENGTH_MAX)];
     let outcome = Outcome::Failure(&error);
     let record = Record { role: "fs", who, op: "AUTHENTICATE", resource: &"", outcome, request_id: "" };
-    audit_from(&record, Source { real_user: "", client: Some(origin.address), protocol: origin.protocol });
+    audit_from(&record, Source { client: Some(origin.address), protocol: origin.protocol, ..Source::default() });
 }
 
 /// Returns the first component of a Kerberos principal, for a name that is claimed and not verified.
@@ -170,6 +176,7 @@ mod tests {
             ("127.0.0.1", None, true, false),
             ("::1", None, true, false),
             ("::ffff:127.0.0.1", None, true, false),
+            ("127.0.0.1", Some("127.0.0.0/8"), true, true),
             ("10.0.0.1", None, false, false),
             ("10.0.0.1", Some("10.0.0.0/24"), true, true),
             ("::ffff:10.0.0.1", Some("10.0.0.0/24"), true, true),
@@ -179,7 +186,14 @@ mod tests {
             for (security_enabled, expected) in [(false, without_security), (true, with_security)] {
                 let simple_auth_networks = networks.iter().map(|text| (*text).to_owned().try_into().unwrap()).collect();
                 let config = Config { security_enabled, simple_auth_networks, ..Config::default() };
-                assert_eq!(check_simple_allowed(&config, peer.parse().unwrap()).is_ok(), expected, "{peer}");
+                let address: IpAddr = peer.parse().unwrap();
+                let allows = |owner| {
+                    let origin = Origin { address, owner, protocol: Protocol::Hdfs, is_encrypted: false };
+                    check_simple_allowed(&config, origin).is_ok()
+                };
+                assert_eq!(allows(SocketOwner::User(0)), expected, "{peer}");
+                let is_remote = !address.to_canonical().is_loopback();
+                assert_eq!(allows(SocketOwner::User(u32::MAX)), expected && is_remote, "{peer}");
             }
         }
     }

@@ -31,6 +31,7 @@ use bytes::{Buf, Bytes};
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::pacing::{Paced, Pacing};
+use ozone_rpc::socket_owner::SocketOwner;
 use ozone_rpc::stall::StallLimit;
 use ozone_rpc::tls;
 use prost::Message;
@@ -296,7 +297,7 @@ impl Connection {
     /// Audits that the peer failed to authenticate.
     fn audit_refusal(&self, error: &Error) {
         let is_encrypted = self.protection == Some(Protection::Privacy);
-        let origin = Origin { address: self.peer, protocol: Protocol::Hdfs, is_encrypted };
+        let origin = Origin { address: self.peer, owner: SocketOwner::Unknown, protocol: Protocol::Hdfs, is_encrypted };
         auth::audit_refusal(origin, "", &error.clone().into());
     }
 

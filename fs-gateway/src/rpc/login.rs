@@ -8,7 +8,6 @@
 //! ```
 //! A client without credentials skips SASL. The connection context follows, and may name a user to act for.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use ozone_gssapi::{Acceptor, Mechanism};
 use ozone_rpc::login_throttle::Client;
 
 use super::frame;
-use crate::auth::{self, Caller, Origin, Protocol, ValidToken};
+use crate::auth::{self, Caller, Origin, ValidToken};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
@@ -84,8 +83,7 @@ impl Reaction {
 }
 
 impl Login {
-    pub fn new(gateway: Arc<Gateway>, peer: IpAddr) -> Self {
-        let origin = Origin { address: peer, protocol: Protocol::Hdfs, is_encrypted: false };
+    pub fn new(gateway: Arc<Gateway>, origin: Origin) -> Self {
         Self { gateway, origin, name: String::new(), state: State::New }
     }
 
@@ -171,7 +169,7 @@ impl Login {
 
     fn check_simple_allowed(&self) -> HdfsResult<()> {
         let config = &self.gateway.config;
-        auth::check_simple_allowed(config, self.origin.address)?;
+        auth::check_simple_allowed(config, self.origin)?;
         if !config.rpc_protection.contains(&Protection::Authentication) {
             let levels = level_names(&config.rpc_protection);
             return Err(denied(format!("SIMPLE authentication cannot provide fs.rpc_protection ({levels})")));

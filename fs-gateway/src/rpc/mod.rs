@@ -28,13 +28,14 @@ use futures::{Stream, StreamExt};
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
 use ozone_rpc::connections::ConnectionHandle;
+use ozone_rpc::socket_owner::SocketOwner;
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use self::receive::{Closing, Receiver};
 use self::send::Sender;
-use crate::auth::Caller;
+use crate::auth::{Caller, Origin, Protocol};
 use crate::state::Gateway;
 use crate::state::topology::ConnectionAddresses;
 
@@ -81,8 +82,10 @@ async fn serve_connection(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let addresses = ConnectionAddresses::from_stream(&stream)?;
+    let owner = SocketOwner::of_peer(&stream);
+    let origin = Origin { address: addresses.client, owner, protocol: Protocol::Hdfs, is_encrypted: false };
     let (read, write) = stream.into_split();
-    let mut receiver = Receiver::new(read, &gateway, addresses.client);
+    let mut receiver = Receiver::new(read, &gateway, origin);
     let mut sender = Sender::new(write, gateway.config.message_timeout());
     let (caller, protocol) = match shutdown.run_until_cancelled(receiver.accept(&mut sender)).await {
         Some(Ok(accepted)) => accepted,

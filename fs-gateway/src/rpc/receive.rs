@@ -1,6 +1,5 @@
 //! Reads a connection: first its header, the SASL handshake and the connection context, and then its calls.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use super::header::{
 use super::login::{Login, Reaction};
 use super::send::Sender;
 use super::wrapped::WrappedRequests;
-use crate::auth::Caller;
+use crate::auth::{Caller, Origin};
 use crate::error::HdfsError;
 use crate::hadoop::{IpcConnectionContext, RpcRequestHeader};
 use crate::message::UNRESERVED_MAX;
@@ -75,9 +74,9 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    pub fn new(stream: OwnedReadHalf, gateway: &Arc<Gateway>, peer: IpAddr) -> Self {
+    pub fn new(stream: OwnedReadHalf, gateway: &Arc<Gateway>, origin: Origin) -> Self {
         let stream = ProtectedReader::buffered(stream);
-        let login = Login::new(gateway.clone(), peer);
+        let login = Login::new(gateway.clone(), origin);
         Self { stream, gateway: gateway.clone(), login, is_authenticated: false }
     }
 

@@ -5,7 +5,7 @@
 //! 1. a delegation token in the parameter `delegation`
 //! 2. a Kerberos ticket in `Authorization: Negotiate` (SPNEGO, RFC 4559), for which the client receives a cookie
 //! 3. the `signature` of a redirect URL, or that cookie
-//! 4. the name in `user.name`, if SIMPLE authentication is allowed
+//! 4. the name in `user.name`, if SIMPLE authentication is allowed and the request names a trusted host
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -98,11 +98,13 @@ impl Login<'_> {
             if let Some(verified) = self.verify_signed() {
                 return verified.inspect_err(|_| response.challenge()).map(Some);
             }
-            if claimed.is_none() || auth::check_simple_allowed(&gateway.config, origin.address).is_err() {
+            if claimed.is_none() || auth::check_simple_allowed(&gateway.config, origin).is_err() {
                 return Ok(None);
             }
         }
-        Caller::simple(&gateway.config, origin, claimed.unwrap_or(DEFAULT_USER)).map(Some)
+        let caller = Caller::simple(&gateway.config, origin, claimed.unwrap_or(DEFAULT_USER))?;
+        gateway.config.local_trust.check_host(self.headers).map_err(|error| refusal(&error.message))?;
+        Ok(Some(caller))
     }
 
     /// Verifies the URL's signature or the cookie, one of which must be valid. Returns `None` if there is neither.

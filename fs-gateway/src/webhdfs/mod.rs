@@ -39,6 +39,7 @@ use ozone_rpc::http_server::{self, drive};
 use ozone_rpc::https::Certificate;
 use ozone_rpc::keep_alive::announce_close;
 use ozone_rpc::pacing::{Paced, Pacing};
+use ozone_rpc::socket_owner::SocketOwner;
 use ozone_rpc::stall::StallLimit;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -90,6 +91,7 @@ pub(crate) struct WebRequest {
 struct Connection {
     handle: ConnectionHandle,
     addresses: ConnectionAddresses,
+    owner: SocketOwner,
     is_encrypted: bool,
 }
 
@@ -136,6 +138,7 @@ pub(crate) async fn serve(
     let connection = Connection {
         handle,
         addresses: ConnectionAddresses::from_stream(&stream)?,
+        owner: SocketOwner::of_peer(&stream),
         is_encrypted: certificate.is_some(),
     };
     let (read, write) = stream.into_split();
@@ -264,8 +267,8 @@ async fn dispatch(
     let path = parameters::path(path)?;
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
-    let Connection { handle, addresses, is_encrypted } = connection;
-    let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted };
+    let Connection { handle, addresses, owner, is_encrypted } = connection;
+    let origin = Origin { address: addresses.client, owner, protocol: Protocol::WebHdfs, is_encrypted };
     let target = Target { operation: &name, path: &path, doas: parameters.text("doas").unwrap_or_default() };
     let login = Login {
         gateway: &gateway,

@@ -115,12 +115,17 @@ mod tests {
 
     use ozone_common::id::ClusterId;
     use ozone_common::peer::ClusterSecret;
+    use ozone_rpc::socket_owner::SocketOwner;
 
     use super::*;
     use crate::auth::Protocol;
 
-    const ORIGIN: Origin =
-        Origin { address: IpAddr::V4(Ipv4Addr::LOCALHOST), protocol: Protocol::WebHdfs, is_encrypted: true };
+    const ORIGIN: Origin = Origin {
+        address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        owner: SocketOwner::Unknown,
+        protocol: Protocol::WebHdfs,
+        is_encrypted: true,
+    };
     const CREATE: Target<'static> = Target { operation: "CREATE", path: "/a", doas: "alice" };
 
     fn ring(secret: u8) -> KeyRing {

@@ -84,9 +84,10 @@ fn arbitrary_input_yields_valid_frames_or_an_error() {
 fn arbitrary_handshake_never_authenticates() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/handshake");
     let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]));
-    let authenticator = PeerAuthenticator::new("om.Sessions", secret, true);
+    let authenticator = PeerAuthenticator::new("om.Sessions", secret, Some(Default::default()));
     let now = Env::system().clock.now_ms();
-    let loopback = crate::session::ConnectionInfo { address: Some([127, 0, 0, 1].into()), ..Default::default() };
+    let owner = crate::socket_owner::SocketOwner::User(0);
+    let loopback = crate::session::ConnectionInfo { address: Some([127, 0, 0, 1].into()), owner, ..Default::default() };
     ozone_fuzz::fuzz(corpus, &[&[7; 16]], |bytes| {
         let hello = Hello::decode(bytes).ok()?;
         match authenticator.verify(&hello, &loopback, now) {

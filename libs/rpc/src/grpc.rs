@@ -36,6 +36,7 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::connections::{Admission, ConnectionHandle, Connections};
 use crate::session::hello::ConnectionInfo;
+use crate::socket_owner::SocketOwner;
 use crate::status::to_status;
 use crate::tls::{Stream, Tls};
 use crate::typed;
@@ -181,6 +182,7 @@ async fn accept(listener: &TcpListener, slots: &Connections, limits: Limits) -> 
 /// it can be told why its requests are refused.
 async fn open(socket: TcpStream, slot: Admission, tls: Option<Tls>, limits: Limits) -> Result<Connection, Error> {
     let tcp = socket.connect_info();
+    let owner = if tls.is_none() { SocketOwner::of_peer(&socket) } else { SocketOwner::Unknown };
     let handshake = async {
         let Some(tls) = tls else { return Ok(Stream::from(socket)) };
         let mut first = [0];
@@ -200,7 +202,7 @@ async fn open(socket: TcpStream, slot: Admission, tls: Option<Tls>, limits: Limi
     }
     let idle_timeout = limits.idle_timeout;
     let timer = Box::pin(sleep(limits.idle_timeout));
-    Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, slot })
+    Ok(Connection { stream, tcp, owner, requests: Arc::default(), idle_timeout, timer, slot })
 }
 
 pub(crate) fn count_rejection(limit: &'static str) {
@@ -244,6 +246,7 @@ impl Drop for OpenRequest {
 struct Connection {
     stream: Stream,
     tcp: TcpConnectInfo,
+    owner: SocketOwner,
     requests: Arc<Requests>,
     idle_timeout: Duration,
     timer: Pin<Box<Sleep>>,
@@ -265,6 +268,7 @@ impl Connected for Connection {
     fn connect_info(&self) -> ConnectionState {
         let info = ConnectionInfo {
             address: self.tcp.remote_addr().map(|address| address.ip()),
+            owner: self.owner,
             certificate: self.stream.peer().cloned(),
             binding: self.stream.binding(),
             handle: Some(self.slot.handle.clone()),

@@ -6,6 +6,7 @@
 //! - [`batching`]: lets concurrent small requests share system calls and wakeups.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
 //! - [`connections`]: evicts idle connections from a full port.
+//! - [`local_trust`], [`socket_owner`]: which Unix users may claim a name without a credential.
 //! - [`login_throttle`]: limits failed logins.
 //! - [`address`]: host names, and the address that a role advertises.
 //! - [`membership`]: the OMs and SCMs that a process has learned from the cluster.
@@ -42,6 +43,7 @@ pub mod http_server;
 pub mod https;
 pub mod keep_alive;
 pub mod listener;
+pub mod local_trust;
 pub mod login_throttle;
 pub mod membership;
 pub mod pacing;
@@ -49,6 +51,7 @@ pub mod rate_limit;
 mod refusals;
 pub mod session;
 pub mod socket;
+pub mod socket_owner;
 pub mod stall;
 pub mod startup;
 pub mod status;

@@ -130,7 +130,7 @@ pub async fn accept<F>(
 }
 
 /// Serves gRPC on `listener` until `shutdown` is cancelled, then waits for the calls in progress. This function does
-/// not limit connections, so roles use [`crate::grpc::serve`] instead.
+/// not limit connections or find their owners, so roles use [`crate::grpc::serve`] instead.
 ///
 /// Sessions end through their own token, `session::SessionConfig::shutdown`. Other streaming services must watch
 /// `shutdown` too, or this function waits for their clients to disconnect.

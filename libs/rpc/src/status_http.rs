@@ -32,7 +32,9 @@ use crate::connections::ConnectionHandle;
 use crate::http_server::{self, drive};
 use crate::keep_alive::announce_close;
 use crate::listener;
+use crate::local_trust::LocalTrust;
 use crate::login_throttle::{Client, LoginThrottle};
+use crate::socket_owner::SocketOwner;
 
 // LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
 const CONNECTIONS_MAX: usize = 16;
@@ -61,7 +63,7 @@ pub fn serve_with_warnings(
     warnings: ReadinessCheck,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
-    serve_checks(listener, Checks { ready, warnings, token: None }, shutdown)
+    serve_checks(listener, Checks { ready, warnings, token: None, local_trust: None }, shutdown)
 }
 
 /// Like [`serve`], with all callbacks.
@@ -78,8 +80,10 @@ async fn serve_connection(stream: TcpStream, handle: ConnectionHandle, router: R
     handle.set_authenticated();
     let router = TowerToHyperService::new(router);
     let address = stream.peer_addr().ok().map(|peer| peer.ip());
+    let owner = SocketOwner::of_peer(&stream);
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(address);
+        request.extensions_mut().insert(owner);
         let open = handle.open_request();
         let response = router.call(request);
         async move {
@@ -101,8 +105,10 @@ pub struct Checks {
     pub ready: ReadinessCheck,
     /// Returns the problems that do not stop the role from serving.
     pub warnings: ReadinessCheck,
-    /// Verifies the bearer token of a scrape that has one, and limits wrong tokens. If `None`, scrapes are anonymous.
+    /// Verifies the bearer token of a scrape that has one, and limits wrong tokens. If `None`, tokens are ignored.
     pub token: Option<(TokenCheck, Arc<LoginThrottle>)>,
+    /// The local clients whose scrapes count as authenticated without a token.
+    pub local_trust: Option<LocalTrust>,
 }
 
 impl std::fmt::Debug for Checks {
@@ -125,9 +131,12 @@ fn router(checks: Checks) -> Router {
 async fn scrape(
     State(checks): State<Checks>,
     Extension(address): Extension<Option<IpAddr>>,
+    Extension(owner): Extension<SocketOwner>,
     headers: HeaderMap,
 ) -> Response {
-    let mut scraper = Scraper::Anonymous;
+    let is_trusted = |trust: &LocalTrust| trust.check_user(owner).is_ok() && trust.check_host(&headers).is_ok();
+    let mut scraper =
+        if checks.local_trust.as_ref().is_some_and(is_trusted) { Scraper::Authenticated } else { Scraper::Anonymous };
     if let Some(((is_valid, throttle), token)) = checks.token.zip(bearer_token(&headers).map(<[u8]>::to_vec)) {
         let verify = async move {
             match tokio::task::spawn_blocking(move || is_valid(&token)).await {
@@ -212,10 +221,16 @@ mod tests {
             (Some(&is_right), 1, "Basic right", (200, false)),
             (None, 1, "Bearer right", (200, false)),
         ]) {
-            let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: token.cloned() };
+            let checks = Checks {
+                ready: Arc::new(Vec::new),
+                warnings: Arc::new(Vec::new),
+                token: token.cloned(),
+                local_trust: None,
+            };
             let headers =
                 HeaderMap::from_iter([(header::AUTHORIZATION, http::HeaderValue::from_static(authorization))]);
-            let response = scrape(State(checks), Extension(Some(IpAddr::from([127, 0, 0, host]))), headers).await;
+            let address = Extension(Some(IpAddr::from([127, 0, 0, host])));
+            let response = scrape(State(checks), address, Extension(SocketOwner::User(0)), headers).await;
             let status = response.status().as_u16();
             let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
             assert_eq!((status, String::from_utf8_lossy(&body).contains("ozone_test_private")), expected);
@@ -231,7 +246,12 @@ mod tests {
             Arc::new(move |_: &[u8]| started_sender.send(()).is_ok() && finished.lock().recv().is_ok());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let checks = Checks { ready: Arc::new(Vec::new), warnings: Arc::new(Vec::new), token: Some(throttled(token)) };
+        let checks = Checks {
+            ready: Arc::new(Vec::new),
+            warnings: Arc::new(Vec::new),
+            token: Some(throttled(token)),
+            local_trust: None,
+        };
         let server = serve_checks(listener, checks, shutdown.clone());
         let request = "GET /metrics HTTP/1.1\r\nhost: x\r\nauthorization: Bearer x\r\nconnection: close\r\n\r\n";
         let scrape = tokio::spawn(send_request(address, request));

@@ -80,6 +80,7 @@ impl Settings {
         check.listeners();
         check.distinct_directories();
         if !options.is_other_host {
+            check.findings.errors.extend(self.local_trust().err().map(|error| error.to_string()));
             let timed = self.with_disk_timeout(crate::DISK_WAIT_MAX, env);
             check.findings.errors.extend(self.disk_errors(&timed));
             check.findings.warnings.extend(self.disk_warnings(&timed));

@@ -64,8 +64,8 @@ pub(super) const OM: &[Metric] = &[
     gauge(
         "ozone_om_bucket_used_bytes",
         "Bytes of a bucket after replication, with versions, snapshots and uploads; leader only. Only the 50 largest \
-         buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series. A secure cluster \
-         serves the series of buckets only with `om.metrics_token_file`.",
+         buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series. The series of \
+         buckets need the token in `om.metrics_token_file`, or a trusted Unix user of an insecure cluster.",
     )
     .by(&["volume", "bucket"]),
     gauge("ozone_om_bucket_keys", "Keys and directories of a bucket, as its quota counts them.")

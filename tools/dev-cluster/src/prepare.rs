@@ -114,6 +114,11 @@ fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec, home: &Home) -> Resu
         // The saved file will name it.
         settings.named.insert("backup.warn_if_missing");
     }
+    // Also with certificates, loopback in `fs.simple_auth_networks` must not admit the machine's other users.
+    settings.security.trusted_users.get_or_insert_default();
+    settings.security.trusted_hosts.get_or_insert_default();
+    // A misspelled user must not be saved.
+    settings.local_trust()?;
     if !origins.is_set("fs.root_mode") {
         settings.fs.root_mode = 1777;
         settings.om.filesystem_root_mode = 0o1777;

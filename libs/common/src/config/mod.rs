@@ -24,12 +24,26 @@ use serde::{Deserialize, Serialize};
 
 /// The `security` section, which every role reads.
 ///
-/// Unless security is enabled, roles may bind only loopback addresses, and they trust the user name that a command-line
-/// client asserts.
+/// Unless security is enabled, roles may bind only loopback addresses, and they trust the user name that a client of
+/// a trusted Unix user claims.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SecurityConfig {
     /// Whether all connections must authenticate. Certificates imply it, and it needs them. If it is false, a host
     /// without certificates runs in insecure mode, on loopback addresses only.
     pub enabled: bool,
+    /// Names or IDs of the Unix users who may claim any user name over loopback, besides the cluster's own user and
+    /// root. They need no credential in insecure mode, or in `fs.simple_auth_networks`. `*` stands for all users. The
+    /// default is none in insecure mode and with `ozone dev`, and otherwise `*`.
+    #[serde(deserialize_with = "some_names")]
+    pub trusted_users: Option<Vec<String>>,
+    /// Host names under which HTTP clients may claim a user name, besides `localhost`, IP addresses, the machine's name
+    /// and `fs.host`. `*` stands for all names. The default is none in insecure mode and with `ozone dev`, and
+    /// otherwise `*`.
+    #[serde(deserialize_with = "some_names")]
+    pub trusted_hosts: Option<Vec<String>>,
+}
+
+fn some_names<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    list::names(deserializer).map(Some)
 }

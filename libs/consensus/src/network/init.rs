@@ -245,7 +245,7 @@ impl TemporaryServer {
         let shared = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
         let shared =
             shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", local.address)))?;
-        let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.credentials.clone(), false));
+        let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.credentials.clone(), None));
         let routes =
             grpc::Routes::new(MembersServer::new(NoGroupService { local: local.clone(), authenticator, may_found }))
                 .add_service(SessionsServer::new(NoSessions));

@@ -382,7 +382,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         identity: Identity,
     ) -> Member<E> {
         let Self { config, credentials, stopped, .. } = self;
-        let authenticator = PeerAuthenticator::new(config.service, credentials, false);
+        let authenticator = PeerAuthenticator::new(config.service, credentials, None);
         let tasks = TaskTracker::new();
         let connected_members = ConnectedMembers::default();
         let service = Service {

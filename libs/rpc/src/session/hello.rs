@@ -24,7 +24,9 @@ use parking_lot::Mutex;
 
 use super::user::{UserCredential, VerifiedUser};
 use crate::connections::ConnectionHandle;
+use crate::local_trust::LocalTrust;
 use crate::refusals::audit_refusal;
+use crate::socket_owner::SocketOwner;
 use crate::tls::{ChannelBinding, Tls};
 use crate::{Credentials, version};
 
@@ -35,7 +37,7 @@ const NONCES_MAX: usize = 64 << 10;
 /// The identity with which a client opens sessions.
 #[derive(Clone, Debug)]
 pub enum Identity {
-    /// A user's program, without credentials. The server trusts the name only in insecure mode and over loopback.
+    /// A user's program, without credentials. The server trusts the name only in insecure mode, by [`LocalTrust`].
     User(String),
     /// A role of the cluster.
     Role(PeerRole, Credentials),
@@ -68,6 +70,8 @@ impl Identity {
 pub struct ConnectionInfo {
     /// The peer's IP address, if the transport provides it.
     pub address: Option<IpAddr>,
+    /// The owner of the peer's socket, which is looked up only in insecure mode.
+    pub owner: SocketOwner,
     /// The subject of the peer's verified certificate, if it has one.
     pub certificate: Option<Subject>,
     /// The channel binding, if the connection has TLS.
@@ -204,7 +208,7 @@ fn check_cluster(hello: &Hello, ours: ClusterId) -> Result<(), Error> {
 /// What a peer authenticated with.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerCredential {
-    /// Nothing. The peer is a client on loopback, in insecure mode.
+    /// Nothing. The peer is a trusted Unix user's client on loopback, in insecure mode.
     None,
     /// The cluster secret.
     Secret,
@@ -265,15 +269,15 @@ impl Peer {
 pub struct PeerAuthenticator {
     service: &'static str,
     credentials: Credentials,
-    allow_clients: bool,
+    clients: Option<LocalTrust>,
     seen: Mutex<SeenNonces>,
 }
 
 impl PeerAuthenticator {
-    /// Creates an authenticator for one service. If `allow_clients` is set and the cluster has no certificates, clients
-    /// without credentials are accepted over loopback.
-    pub fn new(service: &'static str, credentials: Credentials, allow_clients: bool) -> Self {
-        Self { service, credentials, allow_clients, seen: Mutex::default() }
+    /// Creates an authenticator for one service. If the cluster has no certificates, it accepts the loopback clients
+    /// without credentials that `clients` trusts.
+    pub fn new(service: &'static str, credentials: Credentials, clients: Option<LocalTrust>) -> Self {
+        Self { service, credentials, clients, seen: Mutex::default() }
     }
 
     /// Verifies a client's handshake. Each signed handshake is accepted only once.
@@ -301,12 +305,14 @@ impl PeerAuthenticator {
                 (user, PeerCredential::Certificate(subject.clone()))
             }
             Some(_) if role == PeerRole::Client => {
-                if !self.allow_clients || !connection.address.is_some_and(|address| address.is_loopback()) {
+                let is_loopback = connection.address.is_some_and(|address| address.is_loopback());
+                let Some(trust) = self.clients.as_ref().filter(|_| is_loopback) else {
                     return Err(Error::new(
                         ErrorCode::Unauthenticated,
                         "clients without credentials are accepted only for sessions, in insecure mode and over loopback",
                     ));
-                }
+                };
+                trust.check_user(connection.owner)?;
                 (hello.user.clone(), PeerCredential::None)
             }
             Some(secret) => {
@@ -355,7 +361,7 @@ pub fn report_refusal(service: &'static str, connection: &ConnectionInfo, error:
     let who = connection.certificate.as_ref().map_or("", |subject| &subject.id);
     let record =
         Record { role, who, op: "CONNECT", resource: &service, outcome: Outcome::Failure(error), request_id: "" };
-    audit_refusal(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
+    audit_refusal(&record, Source { client: connection.address, protocol: Protocol::Native, ..Source::default() });
 }
 
 /// Returns the subject of the connection's certificate, which must allow `role`.
@@ -406,7 +412,7 @@ mod tests {
 
     fn from(is_loopback: bool) -> ConnectionInfo {
         let address = if is_loopback { [127, 0, 0, 1] } else { [192, 0, 2, 1] };
-        ConnectionInfo { address: Some(address.into()), ..ConnectionInfo::default() }
+        ConnectionInfo { address: Some(address.into()), owner: SocketOwner::User(0), ..ConnectionInfo::default() }
     }
 
     #[test]
@@ -414,7 +420,7 @@ mod tests {
         let env = Env::system();
         let client = ClientId::from_bytes([5; 16]);
         let identity = Identity::Role(PeerRole::Gateway, secret(1));
-        let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), false);
+        let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), None);
         let now = env.clock.now_ms();
         let hello = client_hello(&identity, client, "om.Sessions", &env);
         let peer = authenticator.verify(&hello, &from(false), now).unwrap();
@@ -459,7 +465,7 @@ mod tests {
         let env = Env::system();
         let hello = client_hello(&Identity::User("ann".into()), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
         for (allow, loopback) in [(true, true), (true, false), (false, true), (false, false)] {
-            let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), allow);
+            let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), allow.then(LocalTrust::default));
             let result = authenticator.verify(&hello, &from(loopback), env.clock.now_ms());
             assert_eq!(result.is_ok(), allow && loopback);
             assert!(result.is_ok_and(|peer| peer.user == "ann" && !peer.authenticated) == (allow && loopback));
@@ -467,9 +473,22 @@ mod tests {
     }
 
     #[test]
+    fn another_unix_user_needs_the_secret() {
+        let env = Env::system();
+        let server = PeerAuthenticator::new("om.Sessions", secret(1), Some(LocalTrust::default()));
+        let stranger = ConnectionInfo { owner: SocketOwner::User(u32::MAX), ..from(true) };
+        for (identity, is_accepted) in
+            [(Identity::User("ann".into()), false), (Identity::Role(PeerRole::Gateway, secret(1)), true)]
+        {
+            let hello = client_hello(&identity, ClientId::from_bytes([5; 16]), "om.Sessions", &env);
+            assert_eq!(server.verify(&hello, &stranger, env.clock.now_ms()).is_ok(), is_accepted);
+        }
+    }
+
+    #[test]
     fn accepts_user_names_up_to_the_limit() {
         let env = Env::system();
-        let server = PeerAuthenticator::new("om.Sessions", secret(1), true);
+        let server = PeerAuthenticator::new("om.Sessions", secret(1), Some(LocalTrust::default()));
         for (length, is_accepted) in [(USER_LENGTH_MAX, true), (USER_LENGTH_MAX + 1, false)] {
             let hello =
                 client_hello(&Identity::User("u".repeat(length)), ClientId::from_bytes([5; 16]), "om.Sessions", &env);

@@ -34,6 +34,7 @@ use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::Credentials;
 use crate::batching::{DeferringWaker, defer_wakeups};
 use crate::grpc::count_rejection;
+use crate::local_trust::LocalTrust;
 use crate::login_throttle::{Client, LoginThrottle};
 use crate::status::to_status;
 
@@ -86,6 +87,8 @@ pub struct SessionConfig {
     pub role: PeerRole,
     /// This server's credentials.
     pub credentials: Credentials,
+    /// The Unix users who may claim a name in insecure mode.
+    pub local_trust: LocalTrust,
     /// Verifies the proofs of users. Without it, the service accepts no user's credential.
     pub users: Option<Arc<dyn UserVerifier>>,
     /// Limits the failed logins of users, in sessions and typed calls together.
@@ -100,8 +103,7 @@ pub struct SessionConfig {
 }
 
 impl SessionConfig {
-    /// Returns the default configuration, which accepts clients over loopback and allows [`SESSION_CALLS_MAX`] calls in
-    /// flight.
+    /// Returns the default configuration, which allows [`SESSION_CALLS_MAX`] calls in flight.
     pub fn new(
         service: &'static str,
         role: PeerRole,
@@ -113,6 +115,7 @@ impl SessionConfig {
             service,
             role,
             credentials,
+            local_trust: LocalTrust::default(),
             users: None,
             throttle: Arc::new(LoginThrottle::new("gRPC", env.clock.clone())),
             env,
@@ -138,7 +141,11 @@ impl SessionConfig {
 /// Creates the gRPC service, for use as `channel::server().add_service(service(config, handler))`.
 pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> SessionsServer<SessionService> {
     let service = SessionService(Arc::new(Shared {
-        authenticator: PeerAuthenticator::new(config.service, config.credentials.clone(), true),
+        authenticator: PeerAuthenticator::new(
+            config.service,
+            config.credentials.clone(),
+            Some(config.local_trust.clone()),
+        ),
         sessions: metrics::gauge!("ozone_rpc_sessions_open", "service" => config.service),
         calls: metrics::counter!("ozone_rpc_session_calls_total", "service" => config.service),
         batches: metrics::counter!("ozone_rpc_session_call_batches_total", "service" => config.service),

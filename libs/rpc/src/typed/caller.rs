@@ -31,7 +31,7 @@ pub(super) async fn authenticate(
     let claimed = options.client.unwrap_or(DEFAULT_CLIENT);
     let (user, credential, client) = match (&options.credential, &connection.certificate) {
         _ if config.credentials.tls().is_none() => {
-            check_insecure(connection, options)?;
+            check_insecure(config, connection, options)?;
             let client = bind_client_id(claimed, &[b"name", options.user.as_bytes()]);
             (options.user.clone(), PeerCredential::None, client)
         }
@@ -71,10 +71,11 @@ async fn verify(
 }
 
 /// Checks a call to a cluster without certificates.
-fn check_insecure(connection: &ConnectionInfo, options: &Options) -> Result<(), Error> {
+fn check_insecure(config: &SessionConfig, connection: &ConnectionInfo, options: &Options) -> Result<(), Error> {
     if !connection.address.is_some_and(|address| address.is_loopback()) {
         return Err(refusal("a cluster in insecure mode accepts calls only over loopback"));
     }
+    config.local_trust.check_user(connection.owner)?;
     if options.credential.is_some() {
         return Err(refusal("an access key requires TLS; in insecure mode, send the metadata `ozone-user` instead"));
     }
@@ -94,6 +95,7 @@ mod tests {
 
     use super::*;
     use crate::session::{UserMethod, UserVerifier};
+    use crate::socket_owner::SocketOwner;
     use crate::tls::ChannelBinding;
 
     struct Refuser;
@@ -121,18 +123,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_certificates_accepts_only_names_on_loopback() {
+    async fn without_certificates_accepts_only_names_from_trusted_users_on_loopback() {
         let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [1; 32]);
         let config = SessionConfig::new("om", PeerRole::Om, secret.into(), Env::system(), CancellationToken::new());
         let (loopback, remote) = ([127_u8, 0, 0, 1], [192_u8, 0, 2, 1]);
-        for (address, (name, value), is_accepted) in [
-            (loopback, ("ozone-user", "ann"), true),
-            (remote, ("ozone-user", "ann"), false),
-            (loopback, ("authorization", "Basic YTpi"), false),
+        for (address, uid, (name, value), is_accepted) in [
+            (loopback, 0, ("ozone-user", "ann"), true),
+            (loopback, u32::MAX, ("ozone-user", "ann"), false),
+            (remote, 0, ("ozone-user", "ann"), false),
+            (loopback, 0, ("authorization", "Basic YTpi"), false),
         ] {
             let mut headers = http::HeaderMap::new();
             headers.insert(name, http::HeaderValue::from_static(value));
-            let connection = ConnectionInfo { address: Some(address.into()), ..ConnectionInfo::default() };
+            let connection = ConnectionInfo {
+                address: Some(address.into()),
+                owner: SocketOwner::User(uid),
+                ..ConnectionInfo::default()
+            };
             let options = Options::parse(&headers).unwrap();
             let peer = authenticate(&config, &connection, &options).await;
             let expected = if is_accepted { Ok(("ann".to_owned(), false)) } else { Err(ErrorCode::Unauthenticated) };

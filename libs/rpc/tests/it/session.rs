@@ -102,6 +102,8 @@ struct Server {
 async fn serve(configure: impl FnOnce(&mut SessionConfig)) -> Server {
     let shutdown = CancellationToken::new();
     let mut config = SessionConfig::new(SERVICE, PeerRole::Om, secret(), Env::system(), shutdown.clone());
+    // `listener::serve` does not find the owners of sockets.
+    config.local_trust.users = ozone_rpc::local_trust::Trusted::All;
     configure(&mut config);
     let fake = Arc::new(FakeService::default());
     let socket = listener::bind("127.0.0.1:0", false).await.unwrap();
