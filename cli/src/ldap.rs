@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use ozone_common::env::Env;
 use ozone_ldap::Directory;
-use ozone_server::{Settings, account_refusal, is_local_user};
+use ozone_server::{Settings, account_refusal, is_local_user, login_refusal};
 use serde_json::json;
 
 use crate::config::show::with_stored;
@@ -47,20 +47,27 @@ struct Row {
     is_local: bool,
     dn: Option<String>,
     groups: Vec<String>,
+    /// The entries that list the user, but fail `group_filter`.
+    ignored: Vec<String>,
+    /// The reason that those are unknown. The OM never searches for them, so it is no reason to fail.
+    ignored_error: Option<String>,
 }
 
 async fn look_up(directory: &Directory, local_users: &[String], name: String) -> Row {
     if is_local_user(local_users, &name) {
         return Row { name, is_local: true, ..Row::default() };
     }
-    match directory.find(&name).await {
-        Err(error) => Row { name, error: Some(error.message), ..Row::default() },
-        Ok(account) => {
-            let error = account_refusal(&name, account.as_ref());
-            let (dn, groups) = account.map(|account| (account.dn, account.groups)).unzip();
-            Row { name, error, is_local: false, dn, groups: groups.unwrap_or_default() }
-        }
-    }
+    let account = match directory.find(&name).await {
+        Ok(Some(account)) => account,
+        Ok(None) => return Row { error: account_refusal(&name, None), name, ..Row::default() },
+        Err(error) => return Row { name, error: Some(error.message), ..Row::default() },
+    };
+    let error = login_refusal(local_users, &account).or_else(|| account_refusal(&name, Some(&account)));
+    let (ignored, ignored_error) = match directory.ignored_groups(&name).await {
+        Ok(ignored) => (ignored, None),
+        Err(error) => (Vec::new(), Some(error.message)),
+    };
+    Row { name, error, is_local: false, dn: Some(account.dn), groups: account.groups, ignored, ignored_error }
 }
 
 fn describe(servers: &[Row], users: &[Row]) -> String {
@@ -68,7 +75,10 @@ fn describe(servers: &[Row], users: &[Row]) -> String {
     let user = |row: &Row| {
         let state = row.error.as_deref().unwrap_or(if row.is_local { "in om.local_users" } else { "active" });
         let account = row.dn.iter().flat_map(|dn| [("Entry", dn.clone()), ("Groups", row.groups.join(", "))]);
-        Vec::from_iter([("User", row.name.clone()), ("State", state.to_owned())].into_iter().chain(account))
+        let ignored = row.ignored.iter().map(|dn| format!("{dn} fails om.ldap.group_filter"));
+        let ignored = ignored.chain(row.ignored_error.iter().map(|error| format!("unknown: {error}")));
+        let head = [("User", row.name.clone()), ("State", state.to_owned())];
+        Vec::from_iter(head.into_iter().chain(account).chain(ignored.map(|text| ("Ignored", text))))
     };
     let blocks = [Vec::from_iter(servers.iter().map(server))].into_iter().chain(users.iter().map(user));
     let print = |block: Vec<(&str, String)>| {
@@ -88,7 +98,7 @@ impl Ldap {
         let (servers, users) = block_on(async {
             let (mut servers, mut found) = (Vec::new(), Vec::new());
             for url in &om.ldap.urls {
-                let error = directory.check(url).await.err().map(|error| error.message);
+                let error = directory.check_server(url).await.err().map(|error| error.message);
                 servers.push(Row { name: url.clone(), error, ..Row::default() });
             }
             for user in users {
@@ -96,7 +106,12 @@ impl Ldap {
             }
             Ok((servers, found))
         })?;
-        let user = |Row { name, error, is_local, dn, groups }: &Row| json!({ "name": name, "error": error, "local": is_local, "dn": dn, "groups": groups });
+        let user = |row: &Row| {
+            json!({
+                "name": row.name, "error": row.error, "local": row.is_local, "dn": row.dn, "groups": row.groups,
+                "ignored": row.ignored, "ignoredError": row.ignored_error,
+            })
+        };
         let value = json!({
             "servers": Vec::from_iter(servers.iter().map(|row| json!({ "url": row.name, "error": row.error }))),
             "users": Vec::from_iter(users.iter().map(user)),

@@ -33,7 +33,7 @@ pub mod tables;
 pub use self::core::identity::policy::PER_IDENTITY_MAX;
 pub use background::ranger::RangerSource;
 pub use config::Config;
-pub use prepare::accounts::{account_refusal, is_local_user};
+pub use prepare::accounts::{account_refusal, is_local_user, login_refusal};
 pub use prepare::site::check_site_rules;
 pub use server::{Handle, check_files, init, init_member, member_config, recover, start};
 pub use service::{

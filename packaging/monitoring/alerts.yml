@@ -312,6 +312,23 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the HDFS and WebHDFS requests find the cluster unavailable."
           runbook_url: docs/operations/troubleshooting.md#gateway-requests-fail
 
+  - name: ozone-directory
+    rules:
+      - alert: OzoneLdapUnavailable
+        expr: sum by (cluster, instance) (increase(ozone_task_steps_total{task="LDAP lookups"}[2m])) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The OM {{ $labels.instance }} cannot look up users in the LDAP directory.
+          runbook_url: docs/operations/troubleshooting.md#the-ldap-directory-fails
+      - alert: OzoneLdapServerFailing
+        expr: sum by (cluster, instance) (increase(ozone_task_failures_total{task="LDAP server check"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The OM {{ $labels.instance }} fails to check an LDAP server.
+          runbook_url: docs/operations/troubleshooting.md#the-ldap-directory-fails
+
   - name: ozone-certificates
     rules:
       - alert: OzoneCertificateExpiring

@@ -522,6 +522,31 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ozone_task_steps_total{cluster="a",instance="h1",task="LDAP lookups"}', values: 0+4x5 20x15}
+      - {series: 'ozone_task_steps_total{cluster="b",instance="h2",task="LDAP lookups"}', values: 0+4x20}
+      - {series: 'ozone_task_steps_total{cluster="b",instance="h2",task="fsck"}', values: 0x20}
+      - {series: 'ozone_task_failures_total{cluster="a",instance="h1",task="LDAP server check"}', values: 0+4x20}
+      - {series: 'ozone_task_failures_total{cluster="b",instance="h2",task="LDAP server check"}', values: 0 1x20}
+    alert_rule_test:
+      - {alertname: OzoneLdapUnavailable, eval_time: 6m, exp_alerts: []}
+      - alertname: OzoneLdapUnavailable
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, instance: h1}
+            exp_annotations:
+              summary: The OM h1 cannot look up users in the LDAP directory.
+              runbook_url: docs/operations/troubleshooting.md#the-ldap-directory-fails
+      - {alertname: OzoneLdapServerFailing, eval_time: 9m, exp_alerts: []}
+      - alertname: OzoneLdapServerFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: h1}
+            exp_annotations:
+              summary: The OM h1 fails to check an LDAP server.
+              runbook_url: docs/operations/troubleshooting.md#the-ldap-directory-fails
+
+  - interval: 1m
+    input_series:
       - {series: 'ozone_om_events_dropped_total{cluster="a",instance="h1"}', values: 0x4 1x70}
       - {series: 'ozone_om_events_dropped_total{cluster="b",instance="h2"}', values: 7x70}
     alert_rule_test:

@@ -57,7 +57,7 @@ pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use origins::{Origin, Origins};
 pub use ozone_datanode::{ALL_VOLUMES_FAILED, VolumeFolder, inspect};
 pub use ozone_om::bulk::FillOptions;
-pub use ozone_om::{account_refusal, is_local_user};
+pub use ozone_om::{account_refusal, is_local_user, login_refusal};
 pub use ozone_rpc::set_version;
 pub use permissions::{keep_new_files_private, restrict_or_warn};
 pub use recovery::{Rebuild, Recovery, Rejoin, Rejoining};

@@ -12,7 +12,7 @@ use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level
 use super::problem::{Problem, ProblemCode as Code, Severity};
 use super::storage::{self, report};
 use super::text::count;
-use super::{disks, hosts, setup, sites, space, survival, upgrade, work};
+use super::{disks, failing_tasks, hosts, setup, sites, space, survival, upgrade, work};
 use crate::time::Time;
 
 /// A gateway's requests count as failing from this share of server errors, if there is at least one per second.
@@ -227,17 +227,7 @@ fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<Gatew
         "path",
         "cannot be written for lack of space",
     );
-    let stuck_tasks = activity.roles.iter().flat_map(|role| {
-        let host = role.address.trim_end_matches(":0");
-        role.stuck_tasks.iter().map(move |name| format!("{name} on {host} ({})", role.service))
-    });
-    report(
-        problems,
-        Code::TaskFailing,
-        &stuck_tasks.collect::<Vec<_>>(),
-        "background task",
-        "failed for over 5 minutes",
-    );
+    failing_tasks::check(activity, problems);
     for rates in &activity.services {
         let share = rates.errors / rates.latencies.iter().sum::<f64>().max(rates.errors);
         let name = match rates.service.as_str() {

@@ -13,6 +13,7 @@ use ozone_client::proto::scm::v1::{
     WriteTolerance,
 };
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::background::watchers::{LDAP_LOOKUPS, LDAP_SERVER};
 
 use super::DataState::{Degraded, Safe, Unavailable, Unknown};
 use super::gather::Views;
@@ -98,6 +99,11 @@ pub(super) fn node(evidence: &mut Evidence) -> &mut NodeInfo {
 
 fn activity(evidence: &mut Evidence) -> &mut Activity {
     scm(evidence).activity.as_mut().unwrap()
+}
+
+fn get_stuck(evidence: &mut Evidence, task: &str) {
+    let role = &mut activity(evidence).roles[0];
+    (role.failing_tasks, role.stuck_tasks) = (vec![task.into()], vec![task.into()]);
 }
 
 fn timeout() -> Error {
@@ -252,6 +258,9 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| each(&mut e.om_views, |g| g.is_out_of_space = true), Safe, "WRITES_REFUSED"),
     (|e| activity(e).roles[0].full_disks.push(Default::default()), Safe, "ROLE_DISK_FULL"),
     (|e| activity(e).roles[0].stuck_tasks.push("key purge".into()), Safe, "TASK_FAILING"),
+    (|e| activity(e).roles[0].failing_tasks.push("key purge".into()), Safe, ""),
+    (|e| activity(e).roles[0].failing_tasks.push(LDAP_LOOKUPS.into()), Safe, "LDAP_UNAVAILABLE"),
+    (|e| get_stuck(e, LDAP_SERVER), Safe, "LDAP_SERVER_FAILING"),
     (|e| each(&mut e.om_views, |g| g.layout_known = 2), Safe, "UPGRADE_NOT_FINALIZED"),
     (|e| e.access = accepted(1), Safe, "ACCESS_NOT_ACCEPTED"),
     (|e| e.om.as_mut().unwrap().behind = "x".into(), Unknown, "OM_OLDER_STATE"),

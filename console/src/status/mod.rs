@@ -10,6 +10,7 @@ mod assess;
 #[cfg(test)]
 mod assess_test;
 mod disks;
+mod failing_tasks;
 #[cfg(test)]
 mod failures_test;
 mod gather;

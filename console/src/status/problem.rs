@@ -101,6 +101,7 @@ codes! {
     ClusterFull "CLUSTER_FULL" Critical ACT "ozone admin datanode usageinfo --most-used";
     ManagerDiskFull "MANAGER_DISK_FULL" Critical ACT "ozone admin status --json";
     WritesRefused "WRITES_REFUSED" Critical ACT "ozone admin datanode list";
+    LdapUnavailable "LDAP_UNAVAILABLE" Critical ACT "ozone admin task list --role om";
 
     OmUnknown "OM_UNKNOWN" Unknown WAIT "ozone admin om roles";
     ScmUnknown "SCM_UNKNOWN" Unknown WAIT "ozone admin scm roles";
@@ -149,6 +150,7 @@ codes! {
     PinsHoldSpace "PINS_HOLD_SPACE" Warning ACT "ozone admin backup pins";
     ManagerDiskNearlyFull "MANAGER_DISK_NEARLY_FULL" Warning ACT "ozone admin status --json";
     TaskFailing "TASK_FAILING" Warning ACT "ozone admin task list";
+    LdapServerFailing "LDAP_SERVER_FAILING" Warning ACT "ozone admin task list --role om";
     RoleDiskFull "ROLE_DISK_FULL" Warning ACT "ozone config show";
     DrainBlocked "DRAIN_BLOCKED" Warning ACT "ozone admin datanode status";
     OmMemberUnreachable "OM_MEMBER_UNREACHABLE" Warning ACT "ozone admin om roles";

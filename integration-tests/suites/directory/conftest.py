@@ -15,10 +15,14 @@ from suites.directory.testbed import secure_cluster, write_policies
 NUMBERS = itertools.count(1)
 
 
-@pytest.fixture(scope="session", params=["slapd", pytest.param("samba", marks=pytest.mark.soak)])
-def server_type(request):
-    # This package also has the clients that change both servers' entries.
+@pytest.fixture(scope="session")
+def openldap_installed():
+    """Its package also has the clients that change both servers' entries."""
     tool("slapd")
+
+
+@pytest.fixture(scope="session", params=["slapd", pytest.param("samba", marks=pytest.mark.soak)])
+def server_type(request, openldap_installed):
     if request.param == "slapd":
         return Slapd
     request.getfixturevalue("privileges")
@@ -33,6 +37,13 @@ def ldap(server_type):
         server.add_group("analysts")
         server.add_group("Data Readers", server.group_dn("analysts"))
         yield server
+
+
+@pytest.fixture
+def slapd(openldap_installed, directory, cleanup):
+    """An OpenLDAP server for one test."""
+    (directory / "slapd").mkdir()
+    return cleanup.enter_context(Slapd(directory / "slapd", cleanup))
 
 
 @pytest.fixture

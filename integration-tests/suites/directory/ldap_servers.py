@@ -14,6 +14,7 @@ BASE = "dc=o3,dc=test"
 PEOPLE, GROUPS = f"ou=people,{BASE}", f"ou=groups,{BASE}"
 # The users' password has characters that forms, JSON and filters must escape.
 PASSWORD, SERVICE_PASSWORD = 'Tea & 100% "grün" +(*)\\', "Service-pass-1"
+INVALID_CREDENTIALS = 49
 
 
 def lines(attributes):
@@ -31,7 +32,8 @@ class LdapServer:
 
     def __init__(self, directory, address, ports):
         self.directory, self._process = directory, ExitStack()
-        self.url, self.start_tls_url = f"ldaps://{address}:{ports[0]}", f"ldap://{address}:{ports[1]}"
+        host = f"[{address}]" if ":" in address else address
+        self.url, self.start_tls_url = f"ldaps://{host}:{ports[0]}", f"ldap://{host}:{ports[1]}"
         self.openldap = tool("slapd").parents[2]
         libraries = ":".join(str(path) for path in self.openldap.glob("**/lib/*-linux-*"))
         self.variables = {"LD_LIBRARY_PATH": libraries, "LDAPTLS_CACERT": f"{directory}/ca.pem"}
@@ -91,9 +93,9 @@ class LdapServer:
     def add(self, dn, **attributes):
         output(self.client("ldapadd", stdin=lines({"dn": dn, **attributes})))
 
-    def modify(self, dn, operation, name, value):
+    def modify(self, dn, operation, name, value, *options):
         ldif = f"{lines({'dn': dn})}changetype: modify\n{operation}: {name}\n{lines({name: value})}"
-        output(self.client("ldapmodify", stdin=ldif))
+        output(self.client("ldapmodify", *options, stdin=ldif))
 
     def user_dn(self, name):
         return f"cn={name},{PEOPLE}"
@@ -123,9 +125,13 @@ SLAPD_CONF = """
 include {root}/etc/ldap/schema/core.schema
 include {root}/etc/ldap/schema/cosine.schema
 include {root}/etc/ldap/schema/nis.schema
+include {root}/etc/ldap/schema/dyngroup.schema
+# An auxiliary class with `uniqueMember`, as some directories have.
+objectclass ( 2.25.1 NAME 'team' AUXILIARY MAY uniqueMember )
 modulepath {root}/usr/lib/ldap
 moduleload back_mdb
 moduleload ppolicy
+moduleload dynlist
 TLSCertificateFile {directory}/server.pem
 TLSCertificateKeyFile {directory}/server.key
 security tls=1
@@ -138,18 +144,28 @@ dbnosync
 suffix {base}
 rootdn cn=admin,{base}
 rootpw {password}
-overlay ppolicy
-access to attrs=userPassword by anonymous auth
+maxsize 1073741824
+# The indexes of Debian's package.
+index objectClass,cn,uid,uidNumber,gidNumber,member,memberUid eq
+sizelimit size.soft=500 size.hard=500 size.unchecked=5000
+access to attrs=userPassword by self write by anonymous auth
 access to * by users read by anonymous auth
+overlay ppolicy
+ppolicy_default cn=policy,{base}
+overlay dynlist
+dynlist-attrset groupOfURLs memberURL member
 """
 
 
 class Slapd(LdapServer):
+    """OpenLDAP with dynamic groups, and with a policy that locks an account after `FAILURES_MAX` wrong passwords."""
+
+    FAILURES_MAX = 3
     admin_dn, user_attribute, group_class, default_groups = f"cn=admin,{BASE}", "uid", "groupOfNames", []
     states = {"disabled": ("pwdAccountLockedTime", "000001010000Z"), "expired": ("shadowExpire", "1")}
 
-    def __init__(self, directory, _cleanup):
-        super().__init__(directory, "127.0.0.1", free_ports(2))
+    def __init__(self, directory, _cleanup, address="127.0.0.1"):
+        super().__init__(directory, address, free_ports(2))
         config = directory / "slapd.conf"
         config.write_text(
             SLAPD_CONF.format(root=self.openldap, directory=directory, base=BASE, password=SERVICE_PASSWORD)
@@ -158,7 +174,32 @@ class Slapd(LdapServer):
 
     def populate(self):
         self.add(BASE, objectClass="domain", dc="o3")
+        policy = {"pwdLockout": "TRUE", "pwdMaxFailure": str(self.FAILURES_MAX), "pwdMustChange": "TRUE"}
+        self.add(f"cn=policy,{BASE}", objectClass=["device", "pwdPolicy"], pwdAttribute="2.5.4.35", **policy)
         super().populate()
+
+    def user_dn(self, name):
+        return f"uid={name},{PEOPLE}"
+
+    def accepts(self, name, password):
+        """Returns whether a user's bind succeeds."""
+        login = ["-x", "-H", self.url, "-D", self.user_dn(name), "-w", password]
+        result = attempt([self.openldap / "usr/bin/ldapwhoami", *login], self.variables)
+        assert result.returncode in (0, INVALID_CREDENTIALS), result.stderr
+        return result.returncode == 0
+
+    def set(self, name, attribute, value):
+        """Replaces the values of a user's attribute, even of an operational one. An empty list removes it."""
+        self.modify(self.user_dn(name), "replace", attribute, value, "-e", "relax")
+
+    def set_password(self, name, password):
+        """Sets a password that the user need not change. That also ends a lock."""
+        self.set(name, "userPassword", password)
+        self.set(name, "pwdReset", [])
+
+    def values(self, name, attribute):
+        found = output(self.client("ldapsearch", "-LLL", "-b", self.user_dn(name), attribute))
+        return [line.split(": ")[1] for line in found.splitlines() if line.startswith(f"{attribute}: ")]
 
     def add_user(self, name, password=PASSWORD):
         """Adds a user, and returns the entry's name."""

@@ -1,21 +1,9 @@
 """`ozone ldap test`, which needs no cluster."""
 
-import json
-
 from harness.daemon import free_ports
-from harness.program import attempt, output, program
+from harness.program import output
 from suites.directory import certificates
-
-
-def ldap_test(ldap, *arguments, **changes):
-    settings = [f"--set={setting}" for setting in ldap.settings(**changes)]
-    return attempt([program(), "ldap", "test", *settings, *arguments], {"HOME": str(ldap.directory)})
-
-
-def report(ldap, exit_code, *users, **changes):
-    result = ldap_test(ldap, "--json", *users, **changes)
-    assert result.returncode == exit_code, result.stdout + result.stderr
-    return json.loads(result.stdout)
+from suites.directory.lookups import ldap_test, report
 
 
 def test_shows_nested_groups_over_tls_and_start_tls(ldap, user):
@@ -46,6 +34,21 @@ def test_names_the_state_of_an_unusable_account(ldap):
         ldap.add_user(state)
         ldap.end_account(state, state)
         assert report(ldap, 5, state)["users"][0]["error"].endswith(f"is {state}")
+
+
+def test_fails_for_a_name_that_cannot_log_in(ldap):
+    for name in ("ann lee", "jürgen"):
+        ldap.add_user(name)
+        assert "invalid user name" in report(ldap, 5, name)["users"][0]["error"]
+
+
+def test_names_the_entries_that_the_group_filter_omits(ldap, user):
+    narrowed = {"group_filter": "(cn=analysts)"}
+    (found,) = report(ldap, 0, user, **narrowed)["users"]
+    assert found["groups"] == ["analysts"]
+    assert ldap.group_dn("data readers") in [dn.lower() for dn in found["ignored"]]
+    assert "fails om.ldap.group_filter" in output(ldap_test(ldap, user, **narrowed))
+    assert report(ldap, 0, user)["users"][0]["ignored"] == []
 
 
 def test_names_the_cause_of_wrong_settings(ldap, user, directory):

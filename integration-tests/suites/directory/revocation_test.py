@@ -7,10 +7,7 @@ import pytest
 from harness.program import output
 from suites.directory.clients import S3, Console, Refused, Unavailable, sts_login
 from suites.directory.ldap_servers import PASSWORD
-from suites.directory.testbed import can_read
-
-# The seconds of om.ldap.cache_ttl, of the OM's cache of users, and of s3.secret_cache_ttl.
-CACHE_TIME = 3
+from suites.directory.testbed import CACHE_TIME, can_read
 
 
 def log_in_everywhere(testbed, user):

@@ -14,6 +14,8 @@ from suites.directory.policies import document
 
 # This is too large to be stored in the OM, so a read also needs a datanode.
 DATA = b"tea,5\n" * 1000
+# The seconds of om.ldap.cache_ttl, of the OM's cache of users, and of s3.secret_cache_ttl.
+CACHE_TIME = 3
 
 
 def can_read(client, bucket, key):

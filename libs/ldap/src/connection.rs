@@ -1,126 +1,154 @@
-//! One authenticated TLS connection to a server.
+//! The operations on one connection to a server. Searches can run on it concurrently.
 
-use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use ldap3::{
-    Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, SearchOptions, SearchResult, StdStream,
-};
+use ldap3::asn1::{TagClass, parse_tag};
+use ldap3::controls::{Control, RawControl};
+use ldap3::{Ldap, LdapError, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult};
 use ozone_common::Error;
-use ozone_common::env::{Disk, Env};
-use ozone_common::peer::read_password;
-use ozone_common::text::{decode, read_pem};
 use ozone_http_client::TlsConfig;
-use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::entry::Entry;
 use crate::groups::GROUPS_MAX;
-use crate::{Settings, failed, start_tls};
+use crate::{failed, transport};
 
 /// The result codes with which servers refuse a user's bind: a constraint such as a lockout, an entry without a
 /// password, a wrong password, and an inactive account (RFC 4511, appendix A).
 const REFUSALS: [u32; 4] = [19, 48, 49, 53];
+const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const NO_SUCH_OBJECT: u32 = 32;
-const PLAIN_PORT: u16 = 389;
+/// The control with which a server reports the state of a password (draft-behera-ldap-password-policy, section 6).
+const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
 
-/// The contents of the files that the settings name.
-pub(crate) struct Secrets {
-    tls: TlsConfig,
-    password: Option<String>,
+/// A server's verdict on a password.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Bind {
+    Accepted,
+    /// The password is right, but its owner may only change it.
+    MustChange,
+    Refused,
 }
 
-impl Secrets {
-    pub async fn read(settings: &Settings, env: &Env) -> Result<Self, Error> {
-        let (settings, disk) = (settings.clone(), env.disk.clone());
-        let read = tokio::task::spawn_blocking(move || Self::read_blocking(&settings, &*disk)).await;
-        read.map_err(failed)?.map_err(|error| failed(error.message))
-    }
-
-    fn read_blocking(settings: &Settings, disk: &dyn Disk) -> Result<Self, Error> {
-        let read_ca = |path| read_pem(disk, "om.ldap.ca_file", path, decode);
-        let pem = settings.ca_file.as_deref().map(read_ca).transpose()?;
-        let tls = TlsConfig::new(pem.as_deref(), None);
-        let password = settings.bind_password_file.as_deref().map(read_password).transpose();
-        Ok(Self {
-            tls: tls.map_err(|error| failed(format_args!("om.ldap.ca_file: {error}")))?,
-            password: password.map_err(|error| error.context("om.ldap.bind_password_file"))?,
-        })
-    }
+/// The entries that a search has returned.
+pub(crate) struct Found {
+    pub entries: Vec<Entry>,
+    /// Whether further entries match, which a size limit has left out.
+    pub is_cut: bool,
 }
 
 /// A connection, which closes when it is dropped.
 pub(crate) struct Connection {
     ldap: Ldap,
-    _driver: AbortOnDropHandle<Result<(), LdapError>>,
+    is_broken: AtomicBool,
+    _driver: AbortOnDropHandle<()>,
 }
 
 impl Connection {
-    /// Connects, and binds as `bind_dn` if there is a password.
-    pub async fn open(url: &str, bind_dn: &str, secrets: &Secrets) -> Result<Self, Error> {
-        let connected = connect(url, &secrets.tls).await;
-        let (driver, ldap) = connected.map_err(|error| failed(format_args!("failed to connect with TLS: {error}")))?;
-        let mut connection = Self { ldap, _driver: AbortOnDropHandle::new(tokio::spawn(driver.drive())) };
-        match &secrets.password {
-            Some(password) if !connection.bind(bind_dn, password).await? => {
-                Err(failed(format_args!("the server refuses the password of `{bind_dn}`")))
-            }
-            _ => Ok(connection),
-        }
+    /// Connects, without a bind.
+    pub async fn open(url: &str, tls: &TlsConfig) -> Result<Self, Error> {
+        let connected = transport::connect(url, tls).await;
+        let (ldap, driver) = connected.map_err(|error| failed(format_args!("failed to connect with TLS: {error}")))?;
+        Ok(Self { ldap, is_broken: AtomicBool::new(false), _driver: driver })
     }
 
-    /// Returns whether the server accepts the password, which must not be empty.
-    pub async fn bind(&mut self, dn: &str, password: &str) -> Result<bool, Error> {
-        match self.ldap.simple_bind(dn, password).await.and_then(ldap3::LdapResult::success) {
-            Ok(_) => Ok(true),
-            Err(LdapError::LdapResult { result }) if REFUSALS.contains(&result.rc) => Ok(false),
+    /// Returns whether an operation has got no response.
+    pub fn is_broken(&self) -> bool {
+        self.is_broken.load(Ordering::Relaxed)
+    }
+
+    pub fn mark_broken(&self) {
+        self.is_broken.store(true, Ordering::Relaxed);
+    }
+
+    /// Logs in with a password, which must not be empty.
+    pub async fn bind(&mut self, dn: &str, password: &str) -> Result<Bind, Error> {
+        let control = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
+        match self.ldap.with_controls(control).simple_bind(dn, password).await.and_then(LdapResult::success) {
+            Ok(result) if result.ctrls.iter().any(has_policy_error) => Ok(Bind::MustChange),
+            Ok(_) => Ok(Bind::Accepted),
+            Err(LdapError::LdapResult { result }) if REFUSALS.contains(&result.rc) => Ok(Bind::Refused),
             Err(error) => Err(failed(format_args!("failed to bind as `{dn}`: {error}"))),
         }
     }
 
-    /// Returns all matching entries below `base`. A result that the server cuts short is an error. Referrals to other
-    /// servers are not followed.
-    pub async fn search(&mut self, base: &str, filter: &str, attributes: &[&str]) -> Result<Vec<Entry>, Error> {
-        self.search_in(Scope::Subtree, base, filter, attributes).await
-    }
-
-    pub async fn require_entry(&mut self, dn: &str) -> Result<(), Error> {
-        // This name stands for no attribute.
-        match self.search_in(Scope::Base, dn, "(objectClass=*)", &["1.1"]).await?.len() {
-            0 => Err(missing(dn)),
-            _ => Ok(()),
+    /// Returns the matching entries below `base`. Referrals to other servers are not followed.
+    pub async fn search_some(&self, base: &str, filter: &str, attributes: &[&str]) -> Result<Found, Error> {
+        let SearchResult(entries, result) = self.send_search(Scope::Subtree, base, filter, attributes).await?;
+        let is_cut = result.rc == SIZE_LIMIT_EXCEEDED;
+        match result.rc {
+            0 | SIZE_LIMIT_EXCEEDED => {
+                Ok(Found { entries: entries.into_iter().map(|it| SearchEntry::construct(it).into()).collect(), is_cut })
+            }
+            NO_SUCH_OBJECT => Err(missing(base)),
+            _ => Err(failed(format_args!("failed to search `{base}`: {result}"))),
         }
     }
 
-    async fn search_in(
-        &mut self,
+    /// Like [`Self::search_some`], but a result that the server cuts short is an error.
+    pub async fn search(&self, base: &str, filter: &str, attributes: &[&str]) -> Result<Vec<Entry>, Error> {
+        match self.search_some(base, filter, attributes).await? {
+            Found { entries, is_cut: false } => Ok(entries),
+            Found { .. } => Err(failed(format_args!("more entries match `{filter}` than the size limit allows"))),
+        }
+    }
+
+    /// Returns an entry, or `None` if the server refuses to show it.
+    pub async fn read(&self, dn: &str, class: &str, attribute: &str) -> Result<Option<Entry>, Error> {
+        let filter = format!("(objectClass={class})");
+        let SearchResult(mut entries, _) = self.send_search(Scope::Base, dn, &filter, &[attribute]).await?;
+        Ok(entries.pop().map(|entry| SearchEntry::construct(entry).into()))
+    }
+
+    pub async fn require_entry(&self, dn: &str) -> Result<(), Error> {
+        // This name stands for no attribute.
+        let SearchResult(entries, result) = self.send_search(Scope::Base, dn, "(objectClass=*)", &["1.1"]).await?;
+        match result.rc {
+            0 if !entries.is_empty() => Ok(()),
+            0 | NO_SUCH_OBJECT => Err(missing(dn)),
+            _ => Err(failed(format_args!("failed to read `{dn}`: {result}"))),
+        }
+    }
+
+    /// Fails only if the server does not respond.
+    async fn send_search(
+        &self,
         scope: Scope,
         base: &str,
         filter: &str,
         attributes: &[&str],
-    ) -> Result<Vec<Entry>, Error> {
-        let ldap = self.ldap.with_search_options(SearchOptions::new().sizelimit(GROUPS_MAX as i32 + 1));
-        match ldap.search(base, scope, filter, attributes.to_vec()).await.and_then(SearchResult::success) {
-            Ok((entries, _)) => Ok(entries.into_iter().map(|it| Entry::from(SearchEntry::construct(it))).collect()),
-            Err(LdapError::LdapResult { result }) if result.rc == NO_SUCH_OBJECT => Err(missing(base)),
-            Err(error) => Err(failed(format_args!("failed to search `{base}`: {error}"))),
-        }
+    ) -> Result<SearchResult, Error> {
+        let mut ldap = self.ldap.clone();
+        ldap.with_search_options(SearchOptions::new().sizelimit(GROUPS_MAX as i32 + 1));
+        ldap.search(base, scope, filter, attributes.to_vec()).await.map_err(|error| {
+            self.mark_broken();
+            failed(format_args!("the connection has ended in a search of `{base}`: {error}"))
+        })
     }
 }
 
-/// Connects with TLS, which an `ldap://` server must start on request.
-async fn connect(url: &str, tls: &TlsConfig) -> Result<(LdapConnAsync, Ldap), LdapError> {
-    let settings = LdapConnSettings::new().set_config(tls.rustls());
-    let parsed: http::Uri = url.parse().map_err(io::Error::other)?;
-    if parsed.scheme_str() == Some("ldaps") {
-        return LdapConnAsync::with_settings(settings, url).await;
-    }
-    let address = format!("{}:{}", parsed.host().unwrap_or_default(), parsed.port_u16().unwrap_or(PLAIN_PORT));
-    let mut stream = TcpStream::connect(&address).await?;
-    start_tls::request(&mut stream).await?;
-    let settings = settings.set_std_stream(StdStream::Tcp(stream.into_std()?));
-    LdapConnAsync::with_settings(settings, &format!("ldaps://{address}")).await
+/// Returns whether a control has the field `error` of the password policy. After a successful bind, that can only be
+/// `changeAfterReset`.
+fn has_policy_error(Control(_, control): &Control) -> bool {
+    let value = control.val.as_deref().filter(|_| control.ctype == PASSWORD_POLICY);
+    let fields = value.and_then(|value| parse_tag(value).ok()?.1.expect_constructed());
+    fields.into_iter().flatten().any(|field| field.class == TagClass::Context && field.id == 1)
 }
 
 fn missing(dn: &str) -> Error {
     failed(format_args!("`{dn}` does not exist, or om.ldap.bind_dn may not read it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_about_a_password_is_no_error() {
+        let (warning, error) = (b"\x30\x05\xa0\x03\x81\x01\x02", b"\x30\x03\x81\x01\x02");
+        for (value, is_error) in [(&b"\x30\x00"[..], false), (warning, false), (error, true)] {
+            let control = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: Some(value.to_vec()) };
+            assert_eq!(has_policy_error(&Control(None, control)), is_error, "{value:?}");
+        }
+    }
 }

@@ -1,20 +1,22 @@
-//! Interprets the attributes of an entry, in the forms of OpenLDAP, Active Directory and 389 Directory Server.
+//! Interprets the attributes of an entry, in the forms of OpenLDAP, Active Directory, 389 Directory Server and
+//! FreeIPA.
 
 use std::collections::BTreeMap;
 
 use ldap3::SearchEntry;
 use ozone_common::Error;
 
-use crate::failed;
+use crate::{dn, failed, time};
 
 /// The bit `ACCOUNTDISABLE` of `userAccountControl` (MS-ADTS, section 2.2.16).
 const ACCOUNT_DISABLED: i64 = 2;
 /// The milliseconds from 1601, where Active Directory's times begin, to the Unix epoch.
 const WINDOWS_EPOCH_MS: i64 = 11_644_473_600_000;
 const DAY_MS: i64 = 86_400_000;
-/// The `pwdAccountLockedTime` with which an admin locks an account. Other values follow wrong passwords, and must not
-/// end a user's credentials, because anybody can cause them.
-const LOCKED_BY_ADMIN: &str = "000001010000Z";
+/// The values of `pwdAccountLockedTime` with which an admin locks an account for good: the start of the year 0, and the
+/// Unix epoch, which OpenLDAP treats alike. Other times follow wrong passwords, and must not end a user's credentials,
+/// because anybody can cause them.
+const LOCKED_BY_ADMIN_MS: [i64; 2] = [-719_528 * DAY_MS, 0];
 
 /// An entry, whose attributes are found in any letter case.
 pub(crate) struct Entry {
@@ -35,10 +37,13 @@ impl Entry {
     pub const USER_ATTRIBUTES: &[&str] = &[
         "accountExpires",
         "gidNumber",
+        "krbPrincipalExpiration",
         "nsAccountLock",
         "objectSid",
         "primaryGroupID",
         "pwdAccountLockedTime",
+        "pwdEndTime",
+        "pwdStartTime",
         "shadowExpire",
         "userAccountControl",
     ];
@@ -56,9 +61,36 @@ impl Entry {
     }
 
     pub fn number(&self, attribute: &str) -> Result<Option<i64>, Error> {
-        let parse = |value: &Vec<u8>| str::from_utf8(value).ok()?.parse().ok();
-        let malformed = || failed(format_args!("`{attribute}` of `{}` is not a number", self.dn));
-        self.values(attribute).first().map(|value| parse(value).ok_or_else(malformed)).transpose()
+        self.parse(attribute, "number", |text| text.parse().ok())
+    }
+
+    /// Returns a time in milliseconds since the Unix epoch.
+    fn time_ms(&self, attribute: &str) -> Result<Option<i64>, Error> {
+        self.parse(attribute, "time", time::parse_ms)
+    }
+
+    fn parse(&self, attribute: &str, kind: &str, parse: fn(&str) -> Option<i64>) -> Result<Option<i64>, Error> {
+        let malformed = || failed(format_args!("`{attribute}` of `{}` is not a {kind}", self.dn));
+        let parse = |value: &Vec<u8>| str::from_utf8(value).ok().and_then(parse).ok_or_else(malformed);
+        self.values(attribute).first().map(parse).transpose()
+    }
+
+    /// Returns the user's name, which is the only value of `attribute`, or else the one in the entry's RDN. So a new
+    /// alias never changes it. Returns `None` if neither rule selects a value.
+    pub fn name(&self, attribute: &str) -> Result<Option<&str>, Error> {
+        let mut names = Vec::from_iter(self.texts(attribute));
+        if names.is_empty() {
+            return Err(self.lacks(attribute));
+        }
+        if names.len() > 1 {
+            let in_rdn = dn::rdn_values(&self.dn, attribute);
+            names.retain(|name| in_rdn.iter().any(|value| value.to_lowercase() == name.to_lowercase()));
+        }
+        Ok(names.pop().filter(|_| names.is_empty()))
+    }
+
+    pub fn is_of_active_directory(&self) -> bool {
+        !self.values("objectSid").is_empty()
     }
 
     /// Returns the error for a missing attribute.
@@ -68,20 +100,29 @@ impl Entry {
 
     /// Returns the reason that the account must not be used at `now_ms`, if there is one.
     pub fn obstacle(&self, now_ms: u64) -> Result<Option<&'static str>, Error> {
-        let control = self.number("userAccountControl")?;
-        // Every account of Active Directory has both attributes.
-        if control.is_none() && !self.values("objectSid").is_empty() {
-            return Err(self.lacks("userAccountControl"));
+        // Every account of Active Directory has both attributes, but a global catalog omits the second.
+        for attribute in ["userAccountControl", "accountExpires"] {
+            if self.is_of_active_directory() && self.values(attribute).is_empty() {
+                return Err(self.lacks(attribute));
+            }
         }
-        let is_disabled = control.is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
+        let is_disabled = self.number("userAccountControl")?.is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
             || self.texts("nsAccountLock").any(|text| text.eq_ignore_ascii_case("true"))
-            || self.texts("pwdAccountLockedTime").any(|text| text == LOCKED_BY_ADMIN);
+            || self.time_ms("pwdAccountLockedTime")?.is_some_and(|ms| LOCKED_BY_ADMIN_MS.contains(&ms));
+        let has_passed = |ms: i64| i128::from(ms) <= i128::from(now_ms);
+        // Only `pwdEndTime` has no value that stands for "never".
         let ends_ms = [
             self.number("accountExpires")?.filter(|ticks| *ticks > 0).map(|ticks| ticks / 10_000 - WINDOWS_EPOCH_MS),
             self.number("shadowExpire")?.filter(|days| *days > 0).map(|days| days.saturating_mul(DAY_MS)),
+            self.time_ms("krbPrincipalExpiration")?.filter(|ms| *ms != 0),
+            self.time_ms("pwdEndTime")?,
         ];
-        let is_expired = ends_ms.into_iter().flatten().any(|end_ms| i128::from(end_ms) <= i128::from(now_ms));
-        Ok(if is_disabled { Some("disabled") } else { is_expired.then_some("expired") })
+        let states = [
+            (is_disabled, "disabled"),
+            (ends_ms.into_iter().flatten().any(has_passed), "expired"),
+            (!self.time_ms("pwdStartTime")?.is_none_or(has_passed), "not valid yet"),
+        ];
+        Ok(states.into_iter().find_map(|(applies, state)| applies.then_some(state)))
     }
 
     /// Returns the security identifier of the primary group in Active Directory, which lists no such members. It is the
@@ -117,8 +158,18 @@ mod tests {
             ("accountExpires", "134432352000000000", Some("expired")),
             ("nsAccountLock", "TRUE", Some("disabled")),
             ("nsAccountLock", "false", None),
-            ("pwdAccountLockedTime", LOCKED_BY_ADMIN, Some("disabled")),
+            ("pwdAccountLockedTime", "000001010000Z", Some("disabled")),
+            ("pwdAccountLockedTime", "00000101000000Z", Some("disabled")),
+            ("pwdAccountLockedTime", "19700101000000Z", Some("disabled")),
             ("pwdAccountLockedTime", "20261231235959Z", None),
+            ("pwdEndTime", "20270101000001Z", None),
+            ("pwdEndTime", "20270101000000Z", Some("expired")),
+            ("pwdEndTime", "19700101000000Z", Some("expired")),
+            ("pwdStartTime", "20270101000000Z", None),
+            ("pwdStartTime", "20270101000001Z", Some("not valid yet")),
+            ("krbPrincipalExpiration", "19700101000000Z", None),
+            ("krbPrincipalExpiration", "20270101000001Z", None),
+            ("krbPrincipalExpiration", "20261231235959Z", Some("expired")),
             ("shadowExpire", "-1", None),
             ("shadowExpire", "20820", None),
             ("shadowExpire", "20819", Some("expired")),
@@ -129,8 +180,25 @@ mod tests {
 
     #[test]
     fn an_unreadable_state_is_an_error() {
-        for attribute in [("objectSid", "sid"), ("userAccountControl", "many"), ("shadowExpire", "")] {
+        for attribute in [("objectSid", "sid"), ("userAccountControl", "many"), ("pwdEndTime", "soon")] {
             assert!(entry(&[attribute]).obstacle(NOW_MS).is_err(), "{attribute:?}");
+        }
+        let from_global_catalog = entry(&[("objectSid", "sid"), ("userAccountControl", "512")]);
+        assert!(from_global_catalog.obstacle(NOW_MS).unwrap_err().message.contains("has no `accountExpires`"));
+    }
+
+    #[test]
+    fn an_alias_never_becomes_the_name() {
+        for (dn, values, name) in [
+            ("cn=Jo,dc=x", "js", Some("js")),
+            ("uid=js,dc=x", "a js z", Some("js")),
+            ("cn=Jo+UID=JS,dc=x", "a js", Some("js")),
+            ("cn=a,uid=js", "a js", None),
+            ("uid=a+uid=js,dc=x", "a js", None),
+        ] {
+            let attrs = [("uid".to_owned(), values.split(' ').map(str::to_owned).collect())].into();
+            let entry = Entry::from(SearchEntry { dn: dn.into(), attrs, bin_attrs: Default::default() });
+            assert_eq!(entry.name("uid"), Ok(name), "{dn}");
         }
     }
 

@@ -1,23 +1,30 @@
 //! Looks up accounts and verifies passwords in an LDAP directory, such as OpenLDAP or Active Directory (RFC 4511).
 //!
-//! Each call opens its own TLS connection and reads the files of the settings again, so a new certificate or password
-//! needs no restart. Nothing is cached here. An incomplete result is an error, because a missing group could hide a
-//! deny.
+//! Searches share one session with each server (`server.rs`), and a user's password is verified on a connection of its
+//! own. No account is cached here. An incomplete result is an error, because a missing group could hide a deny.
 
 mod connection;
+mod dn;
 mod entry;
 mod groups;
+mod schema;
+mod server;
 mod settings;
 mod start_tls;
+mod time;
+mod transport;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ldap3::ldap_escape;
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode};
 
-use self::connection::{Connection, Secrets};
+use self::connection::Bind;
 use self::entry::Entry;
+use self::groups::Groups;
+use self::server::{Server, Session};
 pub use self::settings::Settings;
 
 /// LIMIT: bytes in a user's name and in a password.
@@ -38,9 +45,10 @@ pub struct Account {
 
 /// The client of a directory.
 pub struct Directory {
-    settings: Settings,
+    settings: Arc<Settings>,
     env: Env,
-    /// The index of the URL to try first, which is that of the last server that responded.
+    servers: Vec<Arc<Server>>,
+    /// The index of the server to try first, which is the last one that responded.
     preferred: AtomicUsize,
 }
 
@@ -48,22 +56,40 @@ fn failed(reason: impl std::fmt::Display) -> Error {
     Error::new(ErrorCode::Unavailable, reason.to_string())
 }
 
+/// The obstacle of an entry whose name would depend on its set of aliases, although a deny knows only one name.
+const AMBIGUOUS: &str = "ambiguous, because om.ldap.user_attribute has several values and the entry's RDN has none";
+const MUST_CHANGE: &str = "restricted until its password is changed";
+
 impl Directory {
     /// Creates the client, without connecting. Returns `None` if the settings name no server.
     pub fn new(settings: &Settings, env: &Env) -> Option<Self> {
-        settings.is_set().then(|| Self { settings: settings.clone(), env: env.clone(), preferred: AtomicUsize::new(0) })
+        let settings = Arc::new(settings.clone());
+        let servers = Vec::from_iter(settings.urls.iter().map(|url| Arc::new(Server::new(url, &settings, env))));
+        settings.is_set().then(|| Self { settings, env: env.clone(), servers, preferred: AtomicUsize::new(0) })
     }
 
-    /// Checks that the server at `url` is trusted, accepts the bind, and has both search bases.
+    /// Checks that the server at `url` accepts new connections and the bind, and serves searches. Call it regularly,
+    /// because it also keeps the server's session open, and applies a new password file to it.
     ///
     /// # Errors
-    /// `Unavailable`, with the step that has failed.
-    pub async fn check(&self, url: &str) -> Result<(), Error> {
-        let check = async |connection: &mut Connection| {
-            connection.require_entry(&self.settings.user_base).await?;
-            connection.require_entry(self.settings.group_base()).await
-        };
-        self.run_at(url, &Secrets::read(&self.settings, &self.env).await?, check).await
+    /// `Unavailable` with the step that has failed, or `InvalidArgument` if the settings lack the URL.
+    pub async fn check_server(&self, url: &str) -> Result<(), Error> {
+        let server = self.servers.iter().find(|server| server.url == url);
+        let server = server.ok_or_else(|| Error::invalid(format!("`{url}` is not in om.ldap.urls")))?;
+        let renewed = server.renew().await;
+        if renewed.is_err() && server.session().is_none() {
+            return renewed;
+        }
+        server.run(|session| self.probe(session)).await?;
+        renewed.map_err(|error| error.context("lookups work only while an earlier connection lasts"))
+    }
+
+    /// Checks that at least one server serves searches.
+    ///
+    /// # Errors
+    /// `Unavailable`, with the failure of each server.
+    pub async fn check_lookups(&self) -> Result<(), Error> {
+        self.on_any_server(|_, session| self.probe(session)).await
     }
 
     /// Returns a user's account, or `None` if the directory has none.
@@ -71,10 +97,11 @@ impl Directory {
     /// # Errors
     /// `Unavailable` if no server gives a complete and unambiguous response.
     pub async fn find(&self, user: &str) -> Result<Option<Account>, Error> {
-        self.run(user, None).await
+        self.look_up(user, None).await
     }
 
-    /// Like [`Self::find`], but also returns `None` if the password is wrong.
+    /// Like [`Self::find`], but also returns `None` if the password is wrong. A password that the user must change
+    /// first is an obstacle.
     ///
     /// # Errors
     /// Those of [`Self::find`].
@@ -84,74 +111,95 @@ impl Directory {
         if password.is_empty() || password.contains('\0') || password.len() > TEXT_MAX {
             return Ok(None);
         }
-        self.run(user, Some(password)).await
+        self.look_up(user, Some(password)).await
     }
 
-    /// Tries one server after another.
-    async fn run(&self, user: &str, password: Option<&str>) -> Result<Option<Account>, Error> {
+    /// Returns the DNs of the entries that list a user or one of her groups, but fail `group_filter`.
+    ///
+    /// # Errors
+    /// Those of [`Self::find`].
+    pub async fn ignored_groups(&self, user: &str) -> Result<Vec<String>, Error> {
+        self.on_any_server(|_, session| async move {
+            let Some(entry) = self.entry_of(&session, user).await? else { return Ok(Vec::new()) };
+            Groups { session: &session, settings: &self.settings, user: &entry }.ignored().await
+        })
+        .await
+    }
+
+    async fn look_up(&self, user: &str, password: Option<&str>) -> Result<Option<Account>, Error> {
         if user.is_empty() || user.len() > TEXT_MAX || user.contains(char::is_control) {
             return Ok(None);
         }
-        let secrets = Secrets::read(&self.settings, &self.env).await?;
-        let urls = &self.settings.urls;
+        self.on_any_server(|server, session| async move {
+            let Some(account) = self.account_of(&session, user).await? else { return Ok(None) };
+            let Some(password) = password else { return Ok(Some(account)) };
+            let verdict = server.connect().await?.bind(&account.dn, password).await?;
+            Ok(match verdict {
+                Bind::Accepted => Some(account),
+                Bind::MustChange => Some(Account { obstacle: account.obstacle.or(Some(MUST_CHANGE)), ..account }),
+                Bind::Refused => None,
+            })
+        })
+        .await
+    }
+
+    /// Tries one server after another.
+    async fn on_any_server<T, F>(&self, work: impl Fn(Arc<Server>, Arc<Session>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
         let first = self.preferred.load(Ordering::Relaxed);
         let mut failures = Vec::new();
-        for index in (first..first + urls.len()).map(|index| index % urls.len()) {
-            let search = async |connection: &mut Connection| self.search(connection, user, password).await;
-            match self.run_at(&urls[index], &secrets, search).await {
-                Ok(account) => {
+        for offset in 0..self.servers.len() {
+            let index = (first + offset) % self.servers.len();
+            let server = &self.servers[index];
+            match server.run(|session| work(server.clone(), session)).await {
+                Ok(result) => {
                     self.preferred.store(index, Ordering::Relaxed);
-                    return Ok(account);
+                    return Ok(result);
                 }
-                Err(error) => failures.push(format!("{}: {}", urls[index], error.message)),
+                Err(error) => failures.push(format!("{}: {}", server.url, error.message)),
             }
         }
         Err(failed(failures.join("; ")))
     }
 
-    async fn run_at<T>(
-        &self,
-        url: &str,
-        secrets: &Secrets,
-        work: impl AsyncFnOnce(&mut Connection) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let exchange = async { work(&mut Connection::open(url, &self.settings.bind_dn, secrets).await?).await };
-        let timeout = self.settings.timeout;
-        let finished = tokio::time::timeout(timeout.duration(), exchange).await;
-        finished.unwrap_or_else(|_| Err(failed(format_args!("no response within {timeout}"))))
+    /// Runs searches like those of a lookup, so that it fails at the same limits of the server.
+    async fn probe(&self, session: Arc<Session>) -> Result<(), Error> {
+        let Settings { user_base, group_filter, .. } = &*self.settings;
+        session.connection.require_entry(user_base).await?;
+        session.connection.require_entry(self.settings.group_base()).await?;
+        let filter = format!("(&{group_filter}(|{}))", groups::has_member(&session, std::slice::from_ref(user_base)));
+        session.connection.search_some(self.settings.group_base(), &filter, &["1.1"]).await.map(drop)
     }
 
-    async fn search(
-        &self,
-        connection: &mut Connection,
-        user: &str,
-        password: Option<&str>,
-    ) -> Result<Option<Account>, Error> {
-        let Settings { user_base, user_attribute, user_filter, .. } = &self.settings;
-        let filter_of = |name: &str| format!("(&{user_filter}({user_attribute}={}))", ldap_escape(name));
-        let filter = filter_of(user);
+    /// Returns the only entry that has the name `user`.
+    async fn entry_of(&self, session: &Session, user: &str) -> Result<Option<Entry>, Error> {
+        let Settings { user_base, user_attribute, user_filter, .. } = &*self.settings;
+        let filter = format!("(&{user_filter}({user_attribute}={}))", ldap_escape(user));
         let attributes = [&[user_attribute.as_str()], Entry::USER_ATTRIBUTES].concat();
-        let entry = match <[Entry; 1]>::try_from(connection.search(user_base, &filter, &attributes).await?) {
-            Ok([entry]) => entry,
-            Err(entries) if entries.is_empty() => return Ok(None),
-            Err(entries) => return Err(failed(format_args!("{} entries match `{filter}`", entries.len()))),
-        };
-        // With several values, any other choice would give one person several names, of which a deny knows only one.
-        let name = entry.texts(user_attribute).min().ok_or_else(|| entry.lacks(user_attribute))?;
-        if name != user && connection.search(user_base, &filter_of(name), &[user_attribute]).await?.len() != 1 {
-            return Err(failed(format_args!("`{}` shares the name `{name}` with another entry", entry.dn())));
+        let mut entries = session.connection.search(user_base, &filter, &attributes).await?;
+        match entries.len() {
+            0 | 1 => Ok(entries.pop()),
+            count => Err(failed(format_args!("{count} entries match `{filter}`"))),
         }
-        let account = Account {
+    }
+
+    async fn account_of(&self, session: &Session, user: &str) -> Result<Option<Account>, Error> {
+        let Some(entry) = self.entry_of(session, user).await? else { return Ok(None) };
+        let name = entry.name(&self.settings.user_attribute)?;
+        if let Some(name) = name.filter(|name| *name != user) {
+            // This fails if another entry has the name too.
+            self.entry_of(session, name).await?;
+        }
+        let obstacle = entry.obstacle(self.env.clock.now_ms())?.or(name.is_none().then_some(AMBIGUOUS));
+        let groups = Groups { session, settings: &self.settings, user: &entry }.names().await?;
+        Ok(Some(Account {
             dn: entry.dn().to_owned(),
-            name: self.settings.spell(name),
-            obstacle: entry.obstacle(self.env.clock.now_ms())?,
-            groups: groups::of_user(connection, &self.settings, &entry).await?,
-        };
-        // ORDER: after this bind, the connection has the user's permissions, which may hide groups.
-        match password {
-            Some(password) if !connection.bind(entry.dn(), password).await? => Ok(None),
-            _ => Ok(Some(account)),
-        }
+            name: self.settings.spell(name.unwrap_or(user)),
+            obstacle,
+            groups,
+        }))
     }
 }
 

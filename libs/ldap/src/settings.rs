@@ -60,7 +60,8 @@ impl Default for Settings {
     }
 }
 
-const GROUP_CLASSES: [&str; 5] = ["group", "groupOfNames", "groupOfUniqueNames", "groupOfMembers", "posixGroup"];
+const GROUP_CLASSES: [&str; 6] =
+    ["group", "groupOfNames", "groupOfUniqueNames", "groupOfMembers", "groupOfURLs", "posixGroup"];
 
 fn is_server_url(text: &str) -> bool {
     text.parse::<http::Uri>().is_ok_and(|url| {

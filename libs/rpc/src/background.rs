@@ -33,6 +33,15 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The pauses after failed steps of [`Task::run`].
 const BACKOFF: Doubling = Doubling::from_ms(200, 30_000);
 
+/// The names of the tasks that watch an outside service. The status has a problem code for each, which it reports at
+/// the first failure. The alert rules select them by these names too.
+pub mod watchers {
+    /// Fails if no server of the LDAP directory serves an OM's lookups.
+    pub const LDAP_LOOKUPS: &str = "LDAP lookups";
+    /// Fails if one LDAP server has a fault.
+    pub const LDAP_SERVER: &str = "LDAP server check";
+}
+
 /// The result of a step of [`Task::run`], which determines when the next one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {

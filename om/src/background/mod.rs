@@ -2,13 +2,14 @@
 //!
 //! Each loop plans its work from the rows, performs one bounded step, and sleeps until there is more work. It wakes on
 //! a hint from the core, at the next deadline, or for an infrequent poll that compensates for lost hints. On followers,
-//! only `inline_size` does any work.
+//! only `inline_size` and `ldap` do any work.
 
 pub mod grant_expiry;
 pub mod housekeeping;
 pub mod inline_size;
 pub mod key_purge;
 pub mod key_use;
+pub mod ldap;
 pub mod lifecycle;
 pub mod migrate;
 pub mod notify;

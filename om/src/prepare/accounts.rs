@@ -66,6 +66,20 @@ pub fn account_refusal(user: &str, account: Option<&Account>) -> Option<String> 
     }
 }
 
+/// Checks that a login can stand for `user`, who must be neither local nor a tenant's nor an identity provider's.
+fn check_plain_name(local_users: &[String], user: &str) -> Result<(), String> {
+    check_name(user.to_owned(), "user").map_err(|error| error.message)?;
+    match may_have_account(user) && !is_local_user(local_users, user) {
+        true => Ok(()),
+        false => Err(format!("user `{user}` is local or a tenant's, and needs an access key")),
+    }
+}
+
+/// Returns the reason that the owner of an account cannot log in, even with the right password.
+pub fn login_refusal(local_users: &[String], account: &Account) -> Option<String> {
+    check_plain_name(local_users, &account.name).err().or_else(|| account_refusal(&account.name, Some(account)))
+}
+
 impl Accounts {
     pub fn new(config: &Config, env: &Env) -> Self {
         Self {
@@ -74,6 +88,10 @@ impl Accounts {
             cache: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
             logins: Semaphore::new(LOGINS_MAX),
         }
+    }
+
+    pub const fn directory(&self) -> Option<&Arc<Directory>> {
+        self.directory.as_ref()
     }
 
     /// Looks up a user. A tenant's user stands and falls with the account of the same name, but lacks its groups.
@@ -102,14 +120,7 @@ impl Accounts {
     /// Checks the name that a password or an identity provider has authenticated. Neither can stand for a local user
     /// or for a tenant's.
     pub fn check_login_name(&self, user: &str) -> Result<(), Error> {
-        if is_federated_name(user) {
-            return Ok(());
-        }
-        check_name(user.to_owned(), "user").map_err(|error| denied(error.message))?;
-        match may_have_account(user) && !is_local_user(&self.local_users, user) {
-            true => Ok(()),
-            false => Err(denied(format!("user `{user}` is local or a tenant's, and needs an access key"))),
-        }
+        if is_federated_name(user) { Ok(()) } else { check_plain_name(&self.local_users, user).map_err(denied) }
     }
 
     /// Verifies a password, and returns the user's name as O3 spells it.
@@ -122,8 +133,7 @@ impl Accounts {
         let _permit = self.logins.acquire().await.expect("the semaphore is never closed");
         let account = directory.authenticate(user, password).await.map_err(unavailable)?;
         let account = account.ok_or_else(|| denied("the user is unknown, or the password is wrong".to_owned()))?;
-        self.check_login_name(&account.name)?;
-        account_refusal(&account.name, Some(&account)).map_or(Ok(()), |reason| Err(denied(reason)))?;
+        login_refusal(&self.local_users, &account).map_or(Ok(()), |reason| Err(denied(reason)))?;
         // A new login shows a new group at once.
         self.cache.remove(&account.name);
         Ok(account.name)
@@ -143,6 +153,14 @@ mod tests {
         }
         for user in ["root", "svc-etl", PAIR_USER, "acme$ann", "a:b", "a b", ""] {
             assert_eq!(accounts.check_login_name(user).unwrap_err().code, ErrorCode::PermissionDenied, "{user}");
+        }
+    }
+
+    #[test]
+    fn a_password_stands_for_no_user_of_an_identity_provider() {
+        for (name, is_refused) in [("ann", false), ("oidc:ann", true), ("jürgen", true), ("root", true)] {
+            let account = Account { dn: String::new(), name: name.into(), obstacle: None, groups: Vec::new() };
+            assert_eq!(login_refusal(&["root".into()], &account).is_some(), is_refused, "{name}");
         }
     }
 }

@@ -37,9 +37,9 @@ pub(crate) struct Shared<L> {
     pub tasks: TaskTracker,
     pub missed_snapshots: Missed,
     pub ranger: Loaded,
+    pub accounts: Accounts,
     /// Whether the layout version is known to be one that this build serves. It is never lowered.
     pub(super) serves_layout: AtomicBool,
-    pub(super) accounts: Accounts,
     pub(super) os_groups: OsGroups,
     pub(super) directories: Arc<DirectoryCache>,
     pub(super) prefetcher: Prefetcher,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ozone_common::id::ClientId;
 use ozone_common::telemetry::traffic::BUCKETS;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::scm::v1::{ActiveRole, Activity, ReportActivity, ServiceRates};
+use ozone_proto::scm::v1::{ActiveRole, Activity, ReportActivity, ServiceRates, TaskState};
 use ozone_rpc::session::Peer;
 
 use crate::hosts;
@@ -114,8 +114,10 @@ impl Reports {
         for Entry { address, report, at } in entries {
             let ReportActivity { service, version, alerts, full_disks, https_not_after_ms, tasks, .. } = report;
             let stuck_tasks: Vec<_> = tasks.iter().filter(|task| task.is_stuck).map(|task| task.name.clone()).collect();
+            let failing = tasks.iter().filter(|task| task.is_stuck || task.state() == TaskState::Failing);
+            let failing_tasks: Vec<_> = failing.map(|task| task.name.clone()).collect();
             let has_news =
-                !alerts.is_empty() || !full_disks.is_empty() || !stuck_tasks.is_empty() || *https_not_after_ms != 0;
+                !alerts.is_empty() || !full_disks.is_empty() || !failing_tasks.is_empty() || *https_not_after_ms != 0;
             if matches!(service.as_str(), "s3" | "fs") || has_news {
                 let role = ActiveRole {
                     service: service.clone(),
@@ -125,6 +127,7 @@ impl Reports {
                     full_disks: full_disks.clone(),
                     https_not_after_ms: *https_not_after_ms,
                     stuck_tasks,
+                    failing_tasks,
                 };
                 roles.insert((service, address), role);
             }
