@@ -1,6 +1,6 @@
 //! Finds the physical disks on which a directory is stored.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,8 @@ pub struct Device {
 /// A whole disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hardware {
-    /// The kernel's name, such as `sda`, which may change at a reboot.
+    /// The kernel's name, such as `sda` or `nvme-subsys0`, which may change at a reboot. A ZFS volume whose disks are
+    /// unknown has the name of its pool.
     pub name: String,
     /// The serial number, or an empty text if it is unknown.
     pub serial: String,
@@ -97,15 +98,15 @@ impl Storage {
     }
 
     /// Returns the directories in sysfs of the whole disks, by their names.
-    fn disks(&self) -> BTreeSet<(String, PathBuf)> {
-        let mut disks = BTreeSet::new();
-        self.blocks.iter().for_each(|block| find_disks(block, LAYERS_MAX, &mut disks));
+    fn disks(&self) -> BTreeMap<String, PathBuf> {
+        let mut disks = BTreeMap::new();
+        self.blocks.iter().for_each(|block| find_disks(&self.root, block, LAYERS_MAX, &mut disks));
         disks
     }
 
     pub fn device(&self) -> Device {
         let id = |name: &str| 1 << 32 | u64::from(crc32c(name.as_bytes()));
-        let names = Vec::from_iter(self.disks().into_iter().map(|(name, _)| name)).join(",");
+        let names = Vec::from_iter(self.disks().into_keys()).join(",");
         Device { physical: id(if names.is_empty() { &self.name } else { &names }), file_system: id(&self.name) }
     }
 
@@ -116,9 +117,9 @@ impl Storage {
 
     pub fn backing(&self) -> Backing {
         let disks = self.disks();
-        if self.is_in_memory || disks.iter().any(|(name, _)| name.starts_with("ram") || name.starts_with("zram")) {
+        if self.is_in_memory || disks.values().any(|disk| is_kind(disk, "ram") || is_kind(disk, "zram")) {
             Backing::Memory
-        } else if disks.is_empty() {
+        } else if disks.is_empty() || disks.values().any(|disk| is_kind(disk, "zd")) {
             Backing::Unknown
         } else {
             Backing::Disks
@@ -138,14 +139,40 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
     entries.filter_map(|entry| fs::canonicalize(entry.path()).ok()).collect()
 }
 
-/// Collects the whole disks below a block device, given its canonical directory in sysfs.
-fn find_disks(device: &Path, layers: u32, disks: &mut BTreeSet<(String, PathBuf)>) {
+/// Returns whether the kernel's name of a block device, given its directory in sysfs, starts with `prefix`.
+fn is_kind(block: &Path, prefix: &str) -> bool {
+    block.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+}
+
+/// Collects the whole disks below a block device, given its canonical directory in sysfs. Block devices that fail
+/// together get one name.
+fn find_disks(root: &Path, device: &Path, layers: u32, disks: &mut BTreeMap<String, PathBuf>) {
     let whole = device.parent().filter(|_| device.join("partition").exists()).unwrap_or(device);
-    let lower = entries(&whole.join("slaves"));
-    match lower.is_empty() || layers == 0 {
-        true => disks.extend(whole.file_name().map(|name| (name.to_string_lossy().into_owned(), whole.to_owned()))),
-        false => lower.iter().for_each(|device| find_disks(device, layers - 1, disks)),
+    // All ZFS volumes whose pools are unknown may be in one pool.
+    let pool = is_kind(whole, "zd").then(|| zvol_pool(root, whole).unwrap_or_else(|| "zvol".to_owned()));
+    let lower = pool.as_ref().map_or_else(|| entries(&whole.join("slaves")), |pool| zfs_members(root, pool));
+    if !lower.is_empty() && layers > 0 {
+        return lower.iter().for_each(|device| find_disks(root, device, layers - 1, disks));
     }
+    let drive = nvme_drive(root, whole).unwrap_or_else(|| whole.to_owned());
+    let name = pool.or_else(|| Some(drive.file_name()?.to_string_lossy().into_owned()));
+    disks.extend(name.map(|name| (name, whole.to_owned())));
+}
+
+/// Returns the directory in sysfs of the drive that has an NVMe namespace, or `None` for any other block device.
+fn nvme_drive(root: &Path, block: &Path) -> Option<PathBuf> {
+    let parent = is_kind(block, "nvme").then(|| fs::canonicalize(block.join("device")).ok())??;
+    // The parent is the drive's subsystem or, without native multipathing, one of the subsystem's controllers.
+    let controller = parent.file_name()?;
+    let mut subsystems = entries(&root.join("sys/class/nvme-subsystem")).into_iter();
+    let subsystem = subsystems.find(|subsystem| subsystem.join(controller).exists());
+    subsystem.or(Some(parent))
+}
+
+/// Returns the pool of a ZFS volume, from udev's link `zvol/POOL/VOLUME`.
+fn zvol_pool(root: &Path, block: &Path) -> Option<String> {
+    let record = udev_record(root, block)?;
+    record.lines().find_map(|line| line.strip_prefix("S:zvol/")?.split('/').next()).map(str::to_owned)
 }
 
 /// Returns the type and the source of the mount that contains `path`.
@@ -177,9 +204,13 @@ fn zfs_members(root: &Path, pool: &str) -> Vec<PathBuf> {
     blocks.filter(|block| has(block, "ID_FS_TYPE", "zfs_member") && has(block, "ID_FS_LABEL", pool)).collect()
 }
 
-fn udev_property(root: &Path, block: &Path, key: &str) -> Option<String> {
+fn udev_record(root: &Path, block: &Path) -> Option<String> {
     let number = fs::read_to_string(block.join("dev")).ok()?;
-    let record = fs::read_to_string(root.join(format!("run/udev/data/b{}", number.trim()))).ok()?;
+    fs::read_to_string(root.join(format!("run/udev/data/b{}", number.trim()))).ok()
+}
+
+fn udev_property(root: &Path, block: &Path, key: &str) -> Option<String> {
+    let record = udev_record(root, block)?;
     record.lines().find_map(|line| line.strip_prefix("E:")?.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned)
 }
 
@@ -233,7 +264,35 @@ mod tests {
         for name in ["sdb", "sdd", "dm-1"] {
             link(&format!("class/block/{name}"), name);
         }
+        // The first drive has two controllers. The last is on a kernel without subsystems.
+        for (index, (namespace, parent)) in [
+            ("nvme0n1", "nvme-subsys0"),
+            ("nvme0n2", "nvme0"),
+            ("nvme1n1", "nvme1"),
+            ("nvme2n1", "nvme2"),
+            ("nvme2n2", "nvme2"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            link(&format!("dev/block/259:{index}"), namespace);
+            link(&format!("{namespace}/device"), parent);
+        }
+        link("class/nvme-subsystem/nvme-subsys0", "nvme-subsys0");
+        link("nvme-subsys0/nvme0", "nvme0");
+        link("nvme-subsys0/nvme1", "nvme1");
+        for (minor, device) in [(0, "zd0"), (17, "zd16/zd16p1"), (32, "zd32"), (48, "zd48"), (64, "zd64")] {
+            link(&format!("dev/block/230:{minor}"), device);
+        }
         for (name, text) in [
+            ("sys/nvme-subsys0/serial", "N0\n"),
+            ("sys/zd0/dev", "230:0\n"),
+            ("sys/zd16/dev", "230:16\n"),
+            ("sys/zd16/zd16p1/partition", "1"),
+            ("sys/zd32/dev", "230:32\n"),
+            ("run/udev/data/b230:0", "S:tank/a\nS:zvol/tank/a\n"),
+            ("run/udev/data/b230:16", "S:zvol/tank/vms/b\n"),
+            ("run/udev/data/b230:32", "S:zvol/unlabeled/c\n"),
             ("sys/sda/sda1/partition", "1"),
             ("sys/sda/sda2/partition", "2"),
             ("sys/sda/device/vpd_pg80", "\0X\0A  WD-1 "),
@@ -265,6 +324,17 @@ mod tests {
             ("0:42", "/z2", 'z', 6),
             ("0:43", "/z2/t", 't', 7),
             ("0:44", "/t", 'u', 8),
+            ("259:0", "/n", 'n', 9),
+            ("259:1", "/n", 'n', 10),
+            ("259:2", "/n", 'n', 11),
+            ("259:3", "/n", 'm', 12),
+            ("259:4", "/n", 'm', 13),
+            ("230:0", "/v", 'z', 14),
+            ("230:17", "/v", 'z', 15),
+            ("230:32", "/v", 'y', 16),
+            ("0:47", "/y", 'y', 17),
+            ("230:48", "/v", 'v', 18),
+            ("230:64", "/v", 'v', 19),
         ];
         let locate = |number, path| Storage::locate(root.path(), number, Path::new(path), || MOUNTS.to_owned());
         let found = cases.map(|(number, path, ..)| locate(number, path).device());
@@ -286,6 +356,10 @@ mod tests {
             ("0:45", "/wide", "sda=WD-1 sdc=", Backing::Disks),
             ("0:42", "/z2", "sdd=Z4", Backing::Disks),
             ("0:47", "/y", "", Backing::Unknown),
+            ("259:0", "/n", "nvme-subsys0=N0", Backing::Disks),
+            ("230:17", "/v", "sdd=Z4", Backing::Disks),
+            ("230:32", "/v", "unlabeled=", Backing::Unknown),
+            ("230:48", "/v", "zvol=", Backing::Unknown),
             ("0:46", "/nfs", "", Backing::Unknown),
             ("0:44", "/t", "", Backing::Memory),
             ("252:0", "/zram", "zram0=", Backing::Memory),
