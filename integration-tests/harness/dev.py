@@ -8,7 +8,7 @@ import os
 import select
 import shlex
 import signal
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -71,10 +71,13 @@ class DevCluster:
         """Sends SIGKILL to a role unless it is down, and waits for its exit. Without `--processes`, all roles die."""
         _kill(self._pidfds[role])
 
-    def restart(self, role: str) -> None:
-        """Kills a role of a cluster with `--processes`, and starts it again. Does not wait until it is ready."""
+    def restart(self, role: str, edit: Callable[[list[str]], list[str]] = list) -> None:
+        """Kills a role of a cluster with `--processes`, and starts it again. Does not wait until it is ready.
+
+        `edit` returns the command line, given the original one.
+        """
         self.kill(role)
-        process = spawn(self._commands[role], self.data / f"log/{role}.err", self._variables)
+        process = spawn(edit(self._commands[role]), self.data / f"log/{role}.err", self._variables)
         self._cleanup.callback(process.wait)
         self._track(role, process.pid)
 

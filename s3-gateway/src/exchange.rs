@@ -10,16 +10,16 @@ use http::request::Parts;
 use http::{Method, Uri, Version};
 use hyper::body::Incoming;
 use ozone_client::proto::site::PAIR_USER;
-use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from};
+use ozone_common::telemetry::{Outcome, Span};
 use ozone_rpc::connections::ConnectionHandle;
 use ozone_rpc::login_throttle::Client;
 
 use crate::access::Extras;
 use crate::access_log::{LogEntry, LoggedHeaders, redacted_uri};
-use crate::auth::{AuthMethod, ClaimedKey, RequestHead, VerifiedIdentity};
+use crate::audit;
+use crate::auth::{AuthMethod, Claim, ClaimedKey, RequestHead, VerifiedIdentity};
 use crate::body::{Algorithm, Body, BodyClaims, NetworkBody, is_checksum_of_empty_body};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -73,8 +73,9 @@ impl RequestIds {
 struct RequestInfo {
     op: Option<Op>,
     identity: Option<VerifiedIdentity>,
-    /// The volume of the credential that a preflight, a POST form or a request with a rejected signature names.
-    claimed_volume: Option<Arc<str>>,
+    claim: Claim,
+    /// The version ID that the request names, or empty.
+    version: String,
     /// The CORS headers, if this is a cross-origin request.
     cross_origin: Option<CrossOrigin>,
     /// The bucket that the request targets.
@@ -89,7 +90,7 @@ impl RequestInfo {
     /// Returns the volume of the request's bucket. A request without a known credential targets the default S3 volume.
     fn volume(&self) -> &str {
         let verified = self.identity.as_ref().map(|identity| &*identity.account().volume);
-        self.claimed_volume.as_deref().or(verified).unwrap_or(S3_VOLUME)
+        self.claim.volume.as_deref().or(verified).unwrap_or(S3_VOLUME)
     }
 }
 
@@ -122,7 +123,7 @@ pub(crate) async fn handle_request<B: Backend>(
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
     let outcome = outcome.map_err(|error| minio::explain(error, uri.path(), info.is_virtual_hosted));
-    audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.shared.config.audit_reads);
+    audit_request(&info, &uri, &id, peer.client, &outcome, gateway.shared.config.audit_reads);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
         false => {
@@ -149,7 +150,7 @@ pub(crate) async fn handle_request<B: Backend>(
     }
     if let Some(bucket) = &info.bucket {
         // The header would tell a client without a valid signature that a tenant has this bucket.
-        if volume == S3_VOLUME || info.claimed_volume.is_none() {
+        if volume == S3_VOLUME || info.claim.volume.is_none() {
             gateway.buckets.add_vary_header((volume, bucket), &mut response.headers);
         }
         gateway.buckets.add_region_header(info.op, error_code, &mut response.headers);
@@ -223,6 +224,8 @@ async fn serve<B: Backend>(
     let Forwarded { peer, hosts } = forwarded?;
     let Parts { method, uri, mut headers, .. } = parts;
     let mut query = Query::parse(uri.query().unwrap_or_default())?;
+    // The operation refuses a version ID that is not text.
+    info.version = query.text("versionId").ok().flatten().unwrap_or_default().to_owned();
     let host = headers.get(header::HOST).map_or(&[][..], HeaderValue::as_bytes);
     if let Some(site) = route::bucket_of_host(host, &gateway.shared.config.website_domains) {
         info.bucket = BucketName::new(site.as_str()).ok();
@@ -254,7 +257,7 @@ async fn serve<B: Backend>(
     let target = Target::parse(uri.path(), host_bucket);
     info.bucket = target.as_ref().ok().and_then(Target::bucket).cloned();
     if method == Method::OPTIONS {
-        info.claimed_volume = gateway.access.authenticator.claimed_volume(claimed_key(head)).await;
+        info.claim.volume = gateway.access.authenticator.claimed_volume(ClaimedKey::of_request(head)).await;
         return gateway
             .buckets
             .preflight(id, &headers, info.cross_origin.as_ref(), (info.volume(), info.bucket.as_ref()))
@@ -266,13 +269,17 @@ async fn serve<B: Backend>(
     minio::refuse_extensions(&head, target.as_ref().ok())?;
     if sts::is_sts_request(&head) {
         info.is_sts = true;
+        info.claim.access_key = ClaimedKey::of_request(head).id().to_owned();
         return sts::serve(&gateway.sts, head, network_body, id, peer, &mut info.identity).await;
     }
     let authenticated = match gateway.access.authenticator.authenticate(head, now_ms).await {
         Ok(authenticated) => authenticated,
-        Err(error) if error.code == S3Code::InvalidAccessKeyId => return Err(error),
         Err(error) => {
-            info.claimed_volume = gateway.access.authenticator.claimed_volume(claimed_key(head)).await;
+            let claimed = ClaimedKey::of_request(head);
+            info.claim.access_key = claimed.id().to_owned();
+            if error.code != S3Code::InvalidAccessKeyId {
+                info.claim.volume = gateway.access.authenticator.claimed_volume(claimed).await;
+            }
             return Err(error);
         }
     };
@@ -308,13 +315,7 @@ async fn serve<B: Backend>(
         extras: Extras::default(),
         admission: Admission::None,
     };
-    op::serve(gateway, request, &mut info.claimed_volume).await
-}
-
-/// Returns the credential that a request names in its URL or its headers.
-fn claimed_key(head: RequestHead<'_>) -> ClaimedKey<'_> {
-    let headers = head.headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
-    ClaimedKey::find(head.query.pairs().chain(headers))
+    op::serve(gateway, request, &mut info.claim).await
 }
 
 /// Identifies the request's client, and sets `Host` to the host that the client addressed.
@@ -449,46 +450,35 @@ pub(crate) fn error_response(error: S3Error, resource: &str, id: &str, is_head: 
 }
 
 /// Writes an audit record if a mutating request failed or any request was denied, and for every read if `audit_reads`
-/// is set. Successful changes are in the OM's audit log, under the same request ID.
-fn audit_request(info: &RequestInfo, uri: &Uri, id: &str, client: IpAddr, error: Option<&S3Error>, audit_reads: bool) {
+/// is set.
+fn audit_request(
+    info: &RequestInfo,
+    uri: &Uri,
+    id: &str,
+    client: IpAddr,
+    outcome: &S3Result<Response>,
+    audit_reads: bool,
+) {
+    let error = outcome.as_ref().err();
     let is_change = info.op.is_some_and(Op::is_mutating);
     // An STS request writes its own record if it succeeds.
     let is_audited_read = audit_reads && !is_change && !info.is_sts && (info.op.is_some() || info.bucket.is_some());
-    let denial = error.and_then(denial_code);
-    if !(is_audited_read || denial.is_some() || is_change && error.is_some()) {
+    if !(is_audited_read || error.is_some_and(|error| is_change || audit::denial_code(error).is_some())) {
         return;
     }
-    let cause = error.map(|error| {
-        let code = denial.or(error.cause.as_ref().map(|cause| cause.code)).unwrap_or(match error.code {
-            S3Code::NotImplemented => ErrorCode::NotSupported,
-            code if code.status().is_server_error() => ErrorCode::Internal,
-            _ => ErrorCode::InvalidArgument,
-        });
-        ozone_common::Error::new(code, error.to_string())
-    });
-    let record = Record {
-        role: "s3g",
-        who: info.identity.as_ref().map_or("", |identity| identity.user()),
-        // Websites and CORS preflights have no S3 operation.
-        op: info.op.map_or(if error.is_some() { "Authenticate" } else { "WebRequest" }, Op::name),
-        resource: &uri.path(),
-        outcome: cause.as_ref().map_or(Outcome::Success, Outcome::Failure),
-        request_id: id,
+    let signer = match info.identity.as_ref().filter(|identity| !identity.access_key().is_empty()) {
+        Some(identity) => identity.signer(),
+        None => (info.claim.user.as_deref().unwrap_or_default(), info.claim.access_key.as_str()),
     };
-    audit_from(&record, Source { client: Some(client), protocol: Protocol::S3, ..Source::default() });
-}
-
-/// Returns the audit log's error code for an authentication or authorization failure, or `None` for other errors.
-fn denial_code(error: &S3Error) -> Option<ErrorCode> {
-    match error.code {
-        S3Code::AccessDenied if error.cause.is_some() => Some(ErrorCode::PermissionDenied),
-        S3Code::AccessDenied
-        | S3Code::InvalidAccessKeyId
-        | S3Code::InvalidToken
-        | S3Code::ExpiredToken
-        | S3Code::RequestTimeTooSkewed
-        | S3Code::SignatureDoesNotMatch => Some(ErrorCode::Unauthenticated),
-        _ => None,
+    // Websites and CORS preflights have no S3 operation.
+    let op = info.op.map_or(if error.is_some() { "Authenticate" } else { "WebRequest" }, Op::name);
+    let mut records = audit::records(signer, op, id, client);
+    match outcome {
+        Ok(response) => {
+            let served = response.headers.get("x-amz-version-id").and_then(|version| version.to_str().ok());
+            records.add(&uri.path(), served.unwrap_or(&info.version), Outcome::Success);
+        }
+        Err(error) => audit::add_failure(&mut records, &uri.path(), &info.version, error),
     }
 }
 

@@ -13,6 +13,7 @@
 mod acceptance_test;
 mod access;
 mod access_log;
+mod audit;
 mod auth;
 mod body;
 mod catalog;

@@ -22,6 +22,7 @@ const GATEWAY: char = 'w';
 const PROTOCOL: char = 'p';
 const ENCRYPTED: char = 'e';
 const REAL_USER: char = 'r';
+const ACCESS_KEY: char = 'i';
 const GROUP: char = 'g';
 const SESSION: char = 's';
 const DELEGATION_TOKEN: char = 't';
@@ -117,6 +118,17 @@ impl CallContext {
         self.with_fields([(REAL_USER, real_user)])
     }
 
+    /// Names the access key with which the gateway's client authenticated, for the audit log.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # let ctx = ozone_client::CallContext::new("4F1C", None, std::time::Duration::from_secs(30));
+    /// let ctx = ctx.with_access_key("alice");
+    /// ```
+    pub fn with_access_key(self, id: &str) -> Self {
+        self.with_fields([(ACCESS_KEY, id)])
+    }
+
     /// Marks the operation as made in an STS session, with the groups that an identity provider asserted and the policy
     /// that restricts the session, if any.
     ///
@@ -195,6 +207,7 @@ impl CallContext {
                 PROTOCOL => origin.protocol = value.to_owned(),
                 ENCRYPTED => origin.encrypted = true,
                 REAL_USER => origin.real_user = value.to_owned(),
+                ACCESS_KEY => origin.access_key = value.to_owned(),
                 GROUP => origin.groups.push(value.to_owned()),
                 SESSION => (origin.session, origin.session_policy) = (true, value.to_owned()),
                 DELEGATION_TOKEN => origin.delegation_token = true,
@@ -249,6 +262,7 @@ mod tests {
             .with_origin([192, 0, 2, 1].into(), "g")
             .with_protocol(Protocol::Hdfs, true)
             .with_real_user(crafted)
+            .with_access_key("AK1")
             .with_session(&["é".to_owned(), crafted.to_owned()], Some("{}"));
         let expected = CallOrigin {
             address: "192.0.2.1".into(),
@@ -256,6 +270,7 @@ mod tests {
             protocol: "hdfs".into(),
             encrypted: true,
             real_user: crafted.into(),
+            access_key: "AK1".into(),
             groups: vec!["é".into(), crafted.into()],
             session_policy: "{}".into(),
             session: true,

@@ -56,7 +56,8 @@ impl Caller {
     /// Describes the user whose `credential` the OM has verified.
     pub(super) fn new(state: &State, origin: &Origin, credential: Arc<Credential>, login: &Login) -> Self {
         let timeout = state.config.request_timeout.duration();
-        let mut context = super::context(origin, Some(login.user.as_str().into()), timeout);
+        let mut context =
+            super::context(origin, Some(login.user.as_str().into()), timeout).with_access_key(&credential.access_key);
         // A key that expires has the limits of a session, so that it cannot create a credential that outlives it.
         if credential.session_token.is_some() || login.expires_ms != 0 {
             context = context.with_session(&login.asserted_groups, Some(&login.session_policy));
@@ -111,7 +112,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
         let error = Error::new(ErrorCode::PermissionDenied, format!("user `{}` is not an admin", caller.user));
         if let (Some(origin), Some(route)) = (parts.extensions.get::<Origin>(), parts.extensions.get::<MatchedPath>()) {
             let resource = format!("{} {}", parts.method, route.as_str());
-            super::audit(origin, &caller.user, "ADMIN_REQUEST", &resource, Outcome::Failure(&error));
+            super::audit(
+                origin,
+                (&caller.user, &caller.credential.access_key),
+                "ADMIN_REQUEST",
+                &resource,
+                Outcome::Failure(&error),
+            );
         }
         Err(error.into())
     }

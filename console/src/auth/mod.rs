@@ -175,7 +175,7 @@ async fn verify(
     {
         return Err(refused());
     }
-    let context = context(origin, None, timeout);
+    let context = context(origin, None, timeout).with_access_key(&access_key);
     match state.client.verify_login(&context, VerifyLogin { access_key, secret_key, session_token }).await {
         Ok(login) => Ok(Arc::new(login)),
         Err(error) if error.code == ErrorCode::Unauthenticated => Err(refused()),
@@ -212,7 +212,16 @@ fn basic_credential(headers: &HeaderMap) -> Result<Option<Credential>, ApiError>
 }
 
 /// Writes the audit record of a decision that the console makes itself.
-pub(crate) fn audit(origin: &Origin, user: &str, op: &'static str, resource: &str, outcome: Outcome<'_>) {
+pub(crate) fn audit(
+    origin: &Origin,
+    (user, access_key): (&str, &str),
+    op: &'static str,
+    resource: &str,
+    outcome: Outcome<'_>,
+) {
     let record = Record { role: "console", who: user, op, resource: &resource, outcome, request_id: &request_id() };
-    audit_from(&record, Source { real_user: "", client: Some(origin.address), protocol: Protocol::Console });
+    audit_from(
+        &record,
+        Source { real_user: "", access_key, client: Some(origin.address), protocol: Protocol::Console },
+    );
 }

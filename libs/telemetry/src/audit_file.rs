@@ -50,15 +50,19 @@ impl Destination {
 
 static WRITER: OnceLock<AuditWriter> = OnceLock::new();
 
-/// Queues the line that `format` returns, which must end with a newline. Without an audit file, `format` is not called.
-pub fn append(format: impl FnOnce() -> String) {
+/// Returns whether this process has an audit file.
+pub fn exists() -> bool {
+    WRITER.get().is_some()
+}
+
+/// Queues whole lines, if this process has an audit file.
+pub fn append(lines: &str) {
     let Some(writer) = WRITER.get() else { return };
-    let line = format();
     let mut buffer = writer.buffer.lock();
     if buffer.is_empty() {
         writer.not_empty.notify_one();
     }
-    buffer.extend_from_slice(line.as_bytes());
+    buffer.extend_from_slice(lines.as_bytes());
     let full = buffer.len() >= BUFFER_MAX;
     drop(buffer);
     if full {

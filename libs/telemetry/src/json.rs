@@ -16,6 +16,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 /// The text with which every line starts.
 pub const LINE_START: &str = "{\"time\":";
+/// The text after the last field of a line.
+pub const LINE_END: &str = "}}\n";
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -41,26 +43,47 @@ pub(crate) fn event_line(event: &Event<'_>) -> String {
 }
 
 fn render<'a>(level: Level, target: &str, message: &str, fields: impl Iterator<Item = (&'a str, Value)>) -> String {
+    let mut line = start_line(level, target, message);
+    for (index, (name, value)) in fields.enumerate() {
+        line.push_str(if index == 0 { "" } else { "," });
+        push_text(&mut line, name);
+        line.push(':');
+        match value {
+            Value::String(text) => push_text(&mut line, &text),
+            other => write!(line, "{other}").expect("writing to a String does not fail"),
+        }
+    }
+    line + LINE_END
+}
+
+/// Returns the part of a line before its first field, with the current time.
+pub fn start_line(level: Level, target: &str, message: &str) -> String {
     let mut line = String::with_capacity(384);
     let write = |line: &mut String| {
         write!(line, "{LINE_START}\"")?;
         SystemTime.format_time(&mut Writer::new(line))?;
-        let target = Value::from(target);
-        let message = Value::from(message);
-        write!(line, r#"","level":"{level}","target":{target},"message":{message},"fields":{{"#)?;
-        for (index, (name, value)) in fields.enumerate() {
-            write!(line, "{}{}:{value}", if index == 0 { "" } else { "," }, Value::from(name))?;
-        }
-        line.write_str("}}")
+        write!(line, r#"","level":"{level}","target":"#)?;
+        push_text(line, target);
+        line.push_str(r#","message":"#);
+        push_text(line, message);
+        line.write_str(r#","fields":{"#)
     };
     write(&mut line).expect("writing to a String does not fail");
-    // JSON allows these characters in a string, but some readers end a line at them, and terminals interpret them.
-    let is_unsafe = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
-    if line.contains(is_unsafe) {
-        let escape = |c: char| if is_unsafe(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
-        line = line.chars().map(escape).collect();
+    line
+}
+
+/// Appends `text` as a JSON string.
+pub fn push_text(line: &mut String, text: &str) {
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\')) {
+        return line.extend(["\"", text, "\""]);
     }
-    line + "\n"
+    for c in Value::from(text).to_string().chars() {
+        // JSON allows these characters in a string, but some readers end a line at them, and terminals interpret them.
+        match c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
+            true => write!(line, "\\u{:04x}", u32::from(c)).expect("writing to a String does not fail"),
+            false => line.push(c),
+        }
+    }
 }
 
 #[derive(Default)]

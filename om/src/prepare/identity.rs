@@ -72,6 +72,8 @@ pub struct Identity {
     pub user: String,
     /// The authenticated user who acts as `user`, or empty.
     pub real_user: String,
+    /// The ID of the permanent or temporary access key that the user presented, or empty.
+    pub access_key: String,
     /// Whether the call has an admin's privileges. A session with a policy never has them.
     pub admin: bool,
     /// Whether the user is an admin, even if a session policy restricts this call.
@@ -134,6 +136,7 @@ impl Identity {
             authenticated: peer.authenticated,
             user,
             real_user: client.real_user,
+            access_key: client.access_key,
             admin: is_admin_user && client.session_policy.is_empty(),
             is_admin_user,
             gateway_authorized: gateway_authorized && serves_s3,
@@ -208,6 +211,10 @@ fn own_origin(peer: &Peer, kind: PeerKind, user: &str) -> CallOrigin {
         PeerCredential::User(verified) => CallOrigin {
             encrypted: true,
             real_user: verified.real_user.clone(),
+            access_key: match verified.method {
+                UserMethod::Session => verified.session_key.clone(),
+                _ => verified.access_key.clone(),
+            },
             groups: verified.groups.clone(),
             session_policy: verified.policy.clone(),
             session: verified.method == UserMethod::Session,

@@ -36,6 +36,7 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
         name,
         method,
         access_key: String::new(),
+        session_key: String::new(),
         groups: Vec::new(),
         policy: String::new(),
         real_user: String::new(),
@@ -116,6 +117,7 @@ impl<L: Log> AccessService<L> {
         };
         Ok(VerifiedUser {
             access_key: claims.access_key,
+            session_key: access_key,
             groups: claims.groups,
             policy: claims.policy,
             expires_ms: claims.expires_ms.min(key_expires_ms),

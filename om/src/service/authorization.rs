@@ -1,9 +1,8 @@
-//! Gathers what the authorization of a call needs, and writes the audit log.
+//! Gathers what the authorization of a call needs.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response};
 use ozone_rpc::session::IncomingCall;
@@ -18,40 +17,10 @@ use crate::prepare::accounts::Standing;
 use crate::prepare::authorize::Rule;
 use crate::prepare::caller::Actor;
 use crate::prepare::identity::{CredentialKind, Identity, PeerKind};
-use crate::prepare::operations::{self, Action, Kind, Resource};
+use crate::prepare::operations::{self, Action, Kind};
 use crate::prepare::os_groups;
 use crate::prepare::principal::PrincipalCache;
 use crate::prepare::tenancy::TenancyResolver;
-
-/// Audits a change whose call is dropped, at its deadline or with its session. The log may still commit the command.
-pub(super) struct AuditGuard<'a, L: Log> {
-    pub service: &'a AccessService<L>,
-    pub identity: &'a Identity,
-    pub action: Action,
-    /// For `Authorize`: the action that it checks. A refusal is audited as that action's, which will not be sent.
-    pub wrapped: Option<Action>,
-    pub resource: &'a Resource,
-    pub is_finished: bool,
-}
-
-impl<L: Log> AuditGuard<'_, L> {
-    /// Audits the call with its outcome.
-    pub fn finish(mut self, outcome: Outcome<'_>) {
-        self.is_finished = true;
-        let refused = self.wrapped.filter(|_| matches!(outcome, Outcome::Failure(_)));
-        self.service.audit(self.identity, refused.unwrap_or(self.action), self.resource, outcome);
-    }
-}
-
-impl<L: Log> Drop for AuditGuard<'_, L> {
-    fn drop(&mut self) {
-        if !self.is_finished && self.action.changes() {
-            let text = "the call timed out or its session ended; the change may have been applied";
-            let error = Error::new(ErrorCode::DeadlineExceeded, text);
-            self.service.audit(self.identity, self.action, self.resource, Outcome::Failure(&error));
-        }
-    }
-}
 
 /// The cached inputs of authorization.
 pub(super) struct Caches {
@@ -253,16 +222,5 @@ impl<L: Log> AccessService<L> {
         let groups = self.principal(&user, &[]).await?.groups.clone();
         let admin = self.shared.config.is_admin(&user);
         Ok(reply(om_response::Op::Caller(om::CallerInfo { user, groups, admin, ..Default::default() })))
-    }
-
-    /// Writes the audit record of a change or a denial, and of a user's read if `om.audit_reads` is set.
-    fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
-        if !(action.changes() || outcome.is_denial() || self.shared.config.audit_reads && action.rule().is_for_user()) {
-            return;
-        }
-        let Identity { user, real_user, origin, protocol, .. } = identity;
-        let request_id = &origin.request_id;
-        let record = Record { role: "om", who: user, op: action.name(), resource, outcome, request_id };
-        audit_from(&record, Source { real_user, client: origin.address, protocol: *protocol });
     }
 }

@@ -22,6 +22,7 @@ use crate::prepare::operations::{Action, classify};
 
 pub(super) fn verified(name: &str, method: UserMethod, groups: &[&str], policy: &str) -> Peer {
     let user = VerifiedUser {
+        session_key: String::new(),
         name: name.into(),
         method,
         access_key: String::new(),
@@ -216,6 +217,7 @@ async fn only_gateways_can_describe_a_client() {
         address: "192.0.2.1".into(),
         protocol: "s3".into(),
         real_user: "hive".into(),
+        access_key: "stolen".into(),
         groups: vec!["wheel".into()],
         delegation_token: true,
         ..CallOrigin::default()
@@ -225,6 +227,7 @@ async fn only_gateways_can_describe_a_client() {
         let (is_gateway, serves_s3) = ("SAFNKJWwX".contains(letter), "SAKJ".contains(letter));
         assert_eq!(identity.origin.address == Some([192, 0, 2, 1].into()), is_gateway, "{letter}");
         assert_eq!(identity.real_user == "hive", is_gateway, "{letter}");
+        assert_eq!(identity.access_key == "stolen", is_gateway, "{letter}");
         assert_eq!(identity.asserted_groups == ["wheel"], is_gateway, "{letter}");
         assert_eq!(identity.credential == CredentialKind::DelegationToken, is_gateway || letter == 't', "{letter}");
         let other = if "WwX".contains(letter) { Protocol::Console } else { Protocol::Native };

@@ -11,6 +11,7 @@ mod acl;
 mod allowance;
 #[cfg(test)]
 mod asserted_test;
+mod audit;
 mod authentication;
 #[cfg(test)]
 mod authentication_test;
@@ -128,13 +129,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::{Outcome, Span, traffic};
+use ozone_common::telemetry::{Span, traffic};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
 use ozone_rpc::session::{CallHandler, IncomingCall};
 
 pub use self::access_key::check_access_key;
-use self::authorization::AuditGuard;
+use self::audit::AuditGuard;
 pub use self::identity::{check_external_name, check_identity_name, check_policy};
 pub(crate) use self::parts::{
     AccessService, AdminService, BlockService, BucketService, EncryptionService, FileService, FsckService, KeyService,
@@ -213,15 +214,7 @@ impl<L: Log> Om<L> {
         if action.changes() || self.shared.config.audit_reads {
             identity.rule_note = crate::core::access::RuleNote::kept();
         }
-        let wrapped = operations::wrapped_action(&op);
-        let audit = AuditGuard {
-            service: &self.access,
-            identity: &identity,
-            action,
-            wrapped,
-            resource: &resource,
-            is_finished: false,
-        };
+        let audit = AuditGuard::new(&identity, action, &resource, &op);
         let result = match self
             .check_shard_map(request.shard_map_version)
             .and_then(|()| self.access.check_rate(&identity, action, &resource))
@@ -229,7 +222,7 @@ impl<L: Log> Om<L> {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
-        audit.finish(result.as_ref().map_or_else(Outcome::Failure, |_| Outcome::AllowedBy(identity.rule_note.get())));
+        audit.finish(&result, self.shared.config.audit_reads);
         span.finish(result.as_ref().err().map(|error| error.code.name()));
         if let Some(op) = self.shared.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);

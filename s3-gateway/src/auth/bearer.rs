@@ -38,7 +38,7 @@ impl Authenticator {
         self.throttled(client, &sent.access_key, &owner, verify).await?;
         // A bucket policy that refuses presigned URLs or old signatures is not meant for this client.
         let identity = VerifiedIdentity::new(owner, AuthMethod::HeaderV4, Some(now_ms));
-        Ok(StsCaller { identity, access_key: sent.access_key })
+        Ok(StsCaller { identity })
     }
 
     /// Issues credentials with the policy of `claims`, which end no later than the caller's own session. Returns them

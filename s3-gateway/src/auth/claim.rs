@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use super::{Authenticator, sigv2, sigv4};
+use ozone_common::limits::USER_LENGTH_MAX;
+
+use super::{Authenticator, RequestHead, sigv2, sigv4};
 
 /// The credential that a request names.
 #[derive(Default)]
@@ -37,6 +39,27 @@ impl<'a> ClaimedKey<'a> {
         }
         found
     }
+
+    /// Finds the credential that a request names in its URL or its headers.
+    pub fn of_request(head: RequestHead<'a>) -> Self {
+        let headers = head.headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
+        Self::find(head.query.pairs().chain(headers))
+    }
+
+    /// Returns the access key's ID, or an empty string if there is none or it is too long to be one.
+    pub fn id(&self) -> &'a str {
+        self.access_key.filter(|id| id.len() <= USER_LENGTH_MAX).unwrap_or_default()
+    }
+}
+
+/// What is known about the credential of a POST form, a preflight, or a request that failed to authenticate.
+#[derive(Default)]
+pub(crate) struct Claim {
+    /// The volume of the user who owns the credential.
+    pub volume: Option<Arc<str>>,
+    pub access_key: String,
+    /// The user whose signature of a form was verified.
+    pub user: Option<Arc<str>>,
 }
 
 impl Authenticator {

@@ -38,7 +38,7 @@ use ring::digest;
 
 pub(crate) use self::account::Account;
 pub(crate) use self::bearer::{bearer_token, parse_bearer_token};
-pub(crate) use self::claim::ClaimedKey;
+pub(crate) use self::claim::{Claim, ClaimedKey};
 pub(crate) use self::secret_cache::SecretFetcher;
 use self::secret_cache::{CacheEntry, Secret, SecretCache};
 use self::session::Sessions;
@@ -99,6 +99,7 @@ impl AuthMethod {
 
 /// The account, STS session and secret that an access key belongs to.
 struct KeyOwner {
+    access_key: Arc<str>,
     entry: Arc<CacheEntry>,
     session: Option<Arc<Session>>,
 }
@@ -113,6 +114,8 @@ impl KeyOwner {
 /// `auth`, so only the [`Authenticator`] can create one for a client.
 #[derive(Clone, Debug)]
 pub(crate) struct VerifiedIdentity {
+    /// `None` if no client has presented a key.
+    access_key: Option<Arc<str>>,
     account: Arc<Account>,
     /// The user's own account, if `account` stands for her in another volume.
     home: Option<Arc<Account>>,
@@ -124,6 +127,7 @@ pub(crate) struct VerifiedIdentity {
 impl VerifiedIdentity {
     fn new(key_owner: KeyOwner, auth_method: AuthMethod, signed_ms: Option<u64>) -> Self {
         Self {
+            access_key: Some(key_owner.access_key),
             account: key_owner.entry.account.clone(),
             home: None,
             session: key_owner.session,
@@ -134,6 +138,7 @@ impl VerifiedIdentity {
 
     fn anonymous() -> Self {
         Self {
+            access_key: None,
             account: Arc::new(Account::anonymous()),
             home: None,
             session: None,
@@ -165,6 +170,16 @@ impl VerifiedIdentity {
     /// Returns the user's name in the OM, or an empty string for the anonymous user.
     pub fn user(&self) -> &Arc<str> {
         &self.account.user
+    }
+
+    /// Returns the ID of the permanent or temporary access key that the client presented, or an empty string.
+    pub fn access_key(&self) -> &str {
+        self.access_key.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the user and the access key, for an audit record.
+    pub fn signer(&self) -> (&str, &str) {
+        (self.user(), self.access_key())
     }
 
     /// Returns the user's account, which holds their volume and permissions.
@@ -225,7 +240,6 @@ pub(crate) struct AuthenticatedRequest {
 /// An authenticated caller of the Security Token Service (STS) or the Iceberg catalog, which issue credentials.
 pub(crate) struct StsCaller {
     pub identity: VerifiedIdentity,
-    access_key: String,
 }
 
 /// The method, URL and headers of a request.
@@ -327,7 +341,8 @@ impl Authenticator {
     /// `InvalidAccessKeyId`, `InvalidToken` or `ExpiredToken` for invalid credentials. 503 if the OM is unavailable.
     async fn resolve_access_key(&self, access_key: &str, token: Option<&[u8]>, now_ms: u64) -> S3Result<KeyOwner> {
         let Some(token) = token else {
-            return Ok(KeyOwner { entry: self.secrets.get(access_key).await?, session: None });
+            let entry = self.secrets.get(access_key).await?;
+            return Ok(KeyOwner { access_key: access_key.into(), entry, session: None });
         };
         let session = self.sessions.decode(token)?;
         if session.access_key != access_key {
@@ -347,7 +362,7 @@ impl Authenticator {
         } else {
             self.secrets.get_federated(&claims.federated_user, &claims.groups).await?
         };
-        Ok(KeyOwner { entry, session: Some(session) })
+        Ok(KeyOwner { access_key: access_key.into(), entry, session: Some(session) })
     }
 
     /// Issues temporary credentials to `caller`. Temporary credentials cannot create further ones, which could outlive
@@ -364,9 +379,9 @@ impl Authenticator {
         if caller.identity.session.is_some() {
             return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials cannot be used to create a session"));
         }
-        let entry = self.secrets.get(&caller.access_key).await?;
-        let claims =
-            SessionClaims { access_key: caller.access_key.clone(), user: caller.identity.user().to_string(), ..claims };
+        let access_key = caller.identity.access_key().to_owned();
+        let entry = self.secrets.get(&access_key).await?;
+        let claims = SessionClaims { access_key, user: caller.identity.user().to_string(), ..claims };
         self.sessions.issue(&claims, Some(&entry.secret), rng)
     }
 
@@ -428,7 +443,7 @@ impl Authenticator {
         let verify = || sigv4::verify(&params, head, payload.as_bytes(), &key);
         self.throttled(head.client, &params.access_key, &key_owner, verify).await?;
         let identity = VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(params.date_ms));
-        Ok(StsCaller { access_key: params.access_key, identity })
+        Ok(StsCaller { identity })
     }
 
     /// Verifies a request's signature. The body is verified later, as it is read.

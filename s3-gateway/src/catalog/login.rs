@@ -93,7 +93,7 @@ pub(super) async fn issue_token<B>(
     let user = authenticator.authenticate_secret(sent, head.client, now_ms).await?;
     let session =
         authenticator.create_session(&user, claims(now_ms, 2 * lifetime_ms(sts)), &*sts.shared.env.rng).await?;
-    audit_session(user.identity.user(), "IcebergLogin", &session, request_id, peer.client);
+    audit_session(user.identity.signer(), "IcebergLogin", &session, request_id, peer.client);
     let response = json!({
         "access_token": bearer_token(&session),
         "token_type": "bearer",
@@ -127,7 +127,7 @@ impl Caller {
             return Ok(None);
         };
         audit_session(
-            self.user.identity.user(),
+            self.user.identity.signer(),
             "IcebergIssueCredentials",
             &session,
             &self.request_id,

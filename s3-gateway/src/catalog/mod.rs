@@ -8,12 +8,13 @@ use std::sync::Arc;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, RETRY_AFTER};
 use http::{HeaderValue, Method, StatusCode};
 use ozone_common::ErrorCode;
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_common::telemetry::Outcome;
 use ozone_iceberg::{Call, DOCUMENT_MAX, Error, ErrorKind, Result, Route};
 
 pub(crate) use self::budget::{Account, Budget, Reservation};
 pub(crate) use self::login::is_vended;
-use crate::auth::{RequestHead, StsCaller};
+use crate::audit;
+use crate::auth::{ClaimedKey, RequestHead, StsCaller, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, NetworkBody};
 use crate::connection::Peer;
 use crate::error::S3Error;
@@ -47,7 +48,7 @@ struct Exchange<'a, B> {
     head: RequestHead<'a>,
     peer: Peer,
     id: &'a Arc<str>,
-    user: Arc<str>,
+    identity: Option<VerifiedIdentity>,
     op: &'static str,
 }
 
@@ -66,7 +67,7 @@ pub(crate) async fn serve<B: Backend>(
     peer: Peer,
     id: &Arc<str>,
 ) -> Response {
-    let mut exchange = Exchange { gateway, head, peer, id, user: "".into(), op: "IcebergLogin" };
+    let mut exchange = Exchange { gateway, head, peer, id, identity: None, op: "IcebergLogin" };
     let memory = gateway.catalog_memory.account();
     let outcome = match exchange.run(path, body, &memory).await {
         Ok(body) => memory.respond(body, !head.method.is_safe()).await,
@@ -114,7 +115,7 @@ impl<B: Backend> Exchange<'_, B> {
             Some(user) => user,
             None => login::by_signature(&gateway.sts, head, &body).await.map_err(unauthenticated)?,
         };
-        self.user = user.identity.user().clone();
+        self.identity = Some(user.identity.clone());
         self.op = "IcebergRequest";
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_owned();
         // Java does not send the header by default.
@@ -159,17 +160,9 @@ impl<B: Backend> Exchange<'_, B> {
         if is_denied || !self.head.method.is_safe() || self.gateway.shared.config.audit_reads {
             let cause = code.zip(error).map(|(code, error)| ozone_common::Error::new(code, error.message.clone()));
             let outcome = cause.as_ref().map_or(Outcome::Success, Outcome::Failure);
-            audit_from(
-                &Record {
-                    role: "s3g",
-                    who: &self.user,
-                    op: self.op,
-                    resource: &self.head.path,
-                    outcome,
-                    request_id: self.id,
-                },
-                Source { client: Some(self.peer.client), protocol: Protocol::S3, ..Source::default() },
-            );
+            let claimed = || ("", ClaimedKey::of_request(self.head).id());
+            let signer = self.identity.as_ref().map_or_else(claimed, VerifiedIdentity::signer);
+            audit::records(signer, self.op, self.id, self.peer.client).add(&self.head.path, "", outcome);
         }
     }
 }

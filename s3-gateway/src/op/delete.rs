@@ -16,6 +16,7 @@ use super::backend::Backend;
 use super::lock::requests_governance_bypass;
 use super::object::strict_text;
 use super::version::{DELETE_MARKER, put_version, version_of};
+use crate::audit;
 use crate::condition::must_match;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::ObjectService;
@@ -115,6 +116,24 @@ fn parse_entries(bytes: &[u8]) -> S3Result<(Vec<DeleteEntry>, bool)> {
     Ok((entries, quiet))
 }
 
+/// Audits each entry that has failed, by itself or with the whole request. The OM audits the entries that it deletes.
+fn audit_failures(
+    request: &Request,
+    entries: &[DeleteEntry],
+    outcomes: &[Option<S3Result<om::KeyDeleted>>],
+    of_request: Option<&S3Error>,
+) -> S3Result<()> {
+    let (volume, bucket) = (request.volume(), request.bucket()?);
+    let mut records = audit::records(request.identity.signer(), request.op.name(), &request.id, request.peer.client);
+    for (entry, outcome) in entries.iter().zip(outcomes) {
+        if let Some(error) = outcome.as_ref().map_or(of_request, |outcome| outcome.as_ref().err()) {
+            let resource = format!("/{volume}/{bucket}/{}", String::from_utf8_lossy(&entry.key));
+            audit::add_failure(&mut records, &resource, &entry.version, error);
+        }
+    }
+    Ok(())
+}
+
 impl<B: Backend> ObjectService<B> {
     /// Deletes one key or version if the entry's preconditions hold.
     async fn delete_if(
@@ -212,28 +231,30 @@ impl<B: Backend> ObjectService<B> {
         Ok(errors.into_iter().zip(deleted).map(outcome).collect())
     }
 
-    /// Deletes the entries of a DeleteObjects request. Authorizes each entry separately, because permissions can differ
-    /// by key.
+    /// Deletes the entries of a DeleteObjects request, and sets their `outcomes`. After an error, some may have none.
+    /// Authorizes each entry separately, because permissions can differ by key.
     async fn delete_entries(
         &self,
         request: &mut Request,
         entries: &[DeleteEntry],
-    ) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
+        outcomes: &mut [Option<S3Result<om::KeyDeleted>>],
+    ) -> S3Result<()> {
         let bucket = self.shared.bucket(request, request.bucket()?.as_str()).await?;
         let address = request.bucket_address()?;
         let bypass = requests_governance_bypass(request);
-        let mut admissions: Vec<S3Result<Admission>> = Vec::with_capacity(entries.len());
+        let mut admissions: Vec<Option<Admission>> = Vec::with_capacity(entries.len());
         let mut last_yield = Instant::now();
-        for entry in entries {
+        for (entry, outcome) in entries.iter().zip(&mut *outcomes) {
             request.extras.entry_etag.clone_from(&entry.preconditions.etag);
-            admissions.push(self.access.authorize_delete_entry(request, &bucket, (&entry.key, &entry.version)));
+            let admission = self.access.authorize_delete_entry(request, &bucket, (&entry.key, &entry.version));
+            admissions.push(admission.as_ref().ok().copied());
+            *outcome = admission.err().map(Err);
             // Evaluating long policies for many keys can starve other tasks on this thread.
             if last_yield.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
                 last_yield = Instant::now();
             }
         }
-        let mut outcomes: Vec<Option<S3Result<om::KeyDeleted>>> = entries.iter().map(|_| None).collect();
         for by in [Admission::ByS3Rules, Admission::ByNativeAcls] {
             let ctx = self.shared.ctx_with(request, by);
             // Delete keys before versions, because a request may name both a key and one of its versions.
@@ -241,9 +262,7 @@ impl<B: Backend> ObjectService<B> {
                 let is_in_batch = |index: &usize| {
                     let entry = &entries[*index];
                     let is_batchable = entry.preconditions.is_unconditional() && key_name(entry.key.clone()).is_ok();
-                    admissions[*index].as_ref().is_ok_and(|actual| *actual == by)
-                        && is_batchable
-                        && entry.version.is_empty() != with_version
+                    admissions[*index] == Some(by) && is_batchable && entry.version.is_empty() != with_version
                 };
                 let indexes: Vec<usize> = (0..entries.len()).filter(is_in_batch).collect();
                 let batch: Vec<&DeleteEntry> = indexes.iter().map(|index| &entries[*index]).collect();
@@ -257,18 +276,13 @@ impl<B: Backend> ObjectService<B> {
                 indexes.into_iter().zip(results).for_each(|(index, result)| outcomes[index] = Some(result));
             }
         }
-        let mut all_results = Vec::with_capacity(entries.len());
         for ((entry, admission), outcome) in entries.iter().zip(admissions).zip(outcomes) {
-            all_results.push(match (outcome, admission) {
-                (Some(outcome), _) => outcome,
-                (None, Err(error)) => Err(error),
-                (None, Ok(admission)) => {
-                    let ctx = self.shared.ctx_with(request, admission);
-                    self.delete_if(&ctx, &address, entry, bypass).await
-                }
-            });
+            if let (None, Some(admission)) = (&outcome, admission) {
+                let ctx = self.shared.ctx_with(request, admission);
+                *outcome = Some(self.delete_if(&ctx, &address, entry, bypass).await);
+            }
         }
-        Ok(all_results)
+        Ok(())
     }
 
     /// Deletes up to 1,000 objects.
@@ -282,9 +296,12 @@ impl<B: Backend> ObjectService<B> {
         }
         let (document, _reservation) = self.shared.read_document(&mut request, DELETE_MAX).await?;
         let (entries, quiet) = parse_entries(&document)?;
-        let outcomes = self.delete_entries(&mut request, &entries).await?;
+        let mut outcomes = Vec::from_iter(entries.iter().map(|_| None));
+        let result = self.delete_entries(&mut request, &entries, &mut outcomes).await;
+        audit_failures(&request, &entries, &outcomes, result.as_ref().err())?;
+        result?;
         Ok(Response::xml(xml::document("DeleteResult", |out| {
-            for (entry, outcome) in entries.iter().zip(&outcomes) {
+            for (entry, outcome) in entries.iter().zip(outcomes.iter().flatten()) {
                 match outcome {
                     Ok(_) if quiet => {}
                     Ok(deleted) => out.element("Deleted", |out| {

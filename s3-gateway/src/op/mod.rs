@@ -107,7 +107,7 @@ pub(crate) use self::settings::Settings;
 pub(crate) use self::warehouse::CallersBucket;
 pub(crate) use self::website::serve_website;
 use crate::access;
-use crate::auth::VerifiedIdentity;
+use crate::auth::{Claim, VerifiedIdentity};
 use crate::body::{Algorithm, Body};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -189,8 +189,10 @@ impl Request {
         }
     }
 
-    /// Adds the groups and the policy of the caller's session to `ctx`. The OM's own checks need them in every call.
-    fn add_session(&self, ctx: CallContext) -> CallContext {
+    /// Adds the caller's access key to `ctx`, and the groups and the policy of her session. The OM's own checks need
+    /// them in every call.
+    fn add_credential(&self, ctx: CallContext) -> CallContext {
+        let ctx = ctx.with_access_key(self.identity.access_key());
         let Some(claims) = self.identity.session().map(|session| &session.claims) else { return ctx };
         ctx.with_session(&claims.groups, Some(&*claims.policy).filter(|policy| !policy.is_empty()))
     }
@@ -200,7 +202,7 @@ impl Request {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
         let ctx = CallContext::new(self.id.clone(), user, timeout).with_protocol(Protocol::S3, self.peer.secure);
-        let ctx = self.add_session(ctx);
+        let ctx = self.add_credential(ctx);
         let ctx = if self.extras.is_other_site { ctx.with_other_site() } else { ctx };
         let ctx = if self.extras.is_site_worker { ctx.with_site_worker() } else { ctx };
         let ctx = if self.extras.cleans_table { ctx.with_table_cleanup() } else { ctx };
@@ -275,21 +277,21 @@ fn write_checksum(out: &mut Writer, checksum: Option<&om::Checksum>, with_type: 
     }
 }
 
-/// Authorizes a request and runs its operation. A POST form names its signer in the body, so it reports the signer's
-/// volume in `form_volume`, even if it fails.
+/// Authorizes a request and runs its operation. A POST form names its signer in the body, so it reports the signer in
+/// `form_claim`, even if it fails.
 ///
 /// # Errors
 /// The error to return to the client.
 pub(crate) async fn serve<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     request: Request,
-    form_volume: &mut Option<Arc<str>>,
+    form_claim: &mut Claim,
 ) -> S3Result<Response> {
     let details = ErrorDetails::of(&request);
     let is_replica_write = replica::is_requested(&request);
     // The future of all operations is large. Unboxed, each caller would copy it on the stack, which an unoptimized
     // build overflows.
-    let response = boxed(|| dispatch(gateway, request, form_volume)).await.map_err(|error| details.add_to(error))?;
+    let response = boxed(|| dispatch(gateway, request, form_claim)).await.map_err(|error| details.add_to(error))?;
     Ok(replica::announce(response, is_replica_write))
 }
 
@@ -301,7 +303,7 @@ pub(crate) fn boxed<F: Future>(create: impl FnOnce() -> F) -> std::pin::Pin<Box<
 async fn dispatch<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     mut request: Request,
-    form_volume: &mut Option<Arc<str>>,
+    form_claim: &mut Claim,
 ) -> S3Result<Response> {
     gateway.access.admit_request(&request).await?;
     gateway.shared.require_tls_for_customer_keys(&request)?;
@@ -316,7 +318,7 @@ async fn dispatch<B: Backend>(
         _ => gateway.access.answer_on_way(&request).await,
     };
     let served = match authorized {
-        Ok(()) => run_operation(gateway, request, form_volume).await,
+        Ok(()) => run_operation(gateway, request, form_claim).await,
         Err(error) => Err(error),
     };
     match on_way {
@@ -331,7 +333,7 @@ async fn dispatch<B: Backend>(
 async fn run_operation<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     mut request: Request,
-    form_volume: &mut Option<Arc<str>>,
+    form_claim: &mut Claim,
 ) -> S3Result<Response> {
     if replica::is_requested(&request) {
         Box::pin(gateway.access.authorize_replica_write(&mut request)).await?;
@@ -343,7 +345,7 @@ async fn run_operation<B: Backend>(
         Op::GetObject => gateway.objects.get_object(request).await,
         Op::HeadObject => gateway.objects.head_object(request).await,
         Op::PutObject => gateway.objects.put_object(request, Origin::Put).await,
-        Op::PostObject => boxed(|| gateway.objects.post_object(request, form_volume)).await,
+        Op::PostObject => boxed(|| gateway.objects.post_object(request, form_claim)).await,
         Op::DeleteObject => gateway.objects.delete_object(request).await,
         Op::DeleteObjects => boxed(|| gateway.objects.delete_objects(request)).await,
         Op::CopyObject => boxed(|| gateway.objects.clone().copy_object(request)).await,

@@ -1,8 +1,6 @@
 //! PostObject: uploads from HTML forms (S3 API, "POST Object"). The form's fields become the headers of a PutObject
 //! request, which is then authorized and served like any other.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -13,7 +11,7 @@ use super::backend::Backend;
 use super::object::{Origin, text};
 use super::{Admission, Request, tagging};
 use crate::access::Extras;
-use crate::auth::{AuthMethod, ClaimedKey};
+use crate::auth::{AuthMethod, Claim, ClaimedKey};
 use crate::body::{Body, BodyClaims, Form, boundary};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::ObjectService;
@@ -89,7 +87,7 @@ fn headers_from_form(form: &Form, post: &HeaderMap) -> S3Result<HeaderMap> {
 
 impl<B: Backend> ObjectService<B> {
     /// Creates an object from an HTML form upload.
-    pub(super) async fn post_object(&self, request: Request, volume: &mut Option<Arc<str>>) -> S3Result<Response> {
+    pub(super) async fn post_object(&self, request: Request, claim: &mut Claim) -> S3Result<Response> {
         if request.identity.auth_method() != AuthMethod::Anonymous {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
@@ -105,7 +103,8 @@ impl<B: Backend> ObjectService<B> {
         let Target::Bucket(bucket) = target else { return Err(S3Code::MethodNotAllowed.into()) };
         let mut form = Form::read(body, &boundary).await?;
         let claimed = ClaimedKey::find(form.fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-        *volume = self.access.authenticator.claimed_volume(claimed).await;
+        claim.access_key = claimed.id().to_owned();
+        claim.volume = self.access.authenticator.claimed_volume(claimed).await;
         let missing = || S3Error::invalid_argument("key", b"", "the form has no `key` field");
         // The policy is checked against the expanded fields and the actual bucket.
         form.expand_filename()?;
@@ -123,7 +122,12 @@ impl<B: Backend> ObjectService<B> {
         let authenticated =
             self.access.authenticator.authenticate_form(&form.fields, client, self.shared.env.clock.now_ms()).await?;
         // Other fields may claim another credential than the one that signed.
-        *volume = Some(authenticated.identity.account().volume.clone());
+        let signer = &authenticated.identity;
+        *claim = Claim {
+            volume: Some(signer.account().volume.clone()),
+            access_key: signer.access_key().to_owned(),
+            user: Some(signer.user().clone()),
+        };
         let success = SuccessAction::from_form(&form);
         let headers = headers_from_form(&form, &headers)?;
         let mut claims = BodyClaims::unsigned(&headers, true)?;

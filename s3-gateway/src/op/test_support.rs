@@ -251,7 +251,7 @@ impl Fixture {
             extras: Extras::default(),
             admission: Admission::None,
         };
-        serve(&self.gateway, request, &mut None).await
+        serve(&self.gateway, request, &mut crate::auth::Claim::default()).await
     }
 
     pub async fn send(&self, call: Call) -> TestResponse {

@@ -21,6 +21,7 @@ use super::list::ListParams;
 use super::object::Origin;
 use super::{Admission, Backend, Bucket, Request, page};
 use crate::access::Extras;
+use crate::auth::Claim;
 use crate::body::{Body, BodyClaims};
 use crate::catalog::{Account, Caller, Reservation, is_vended};
 use crate::condition::must_match;
@@ -125,8 +126,9 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
     /// In an unoptimized build, the frames of the catalog and of an operation together would overflow the stack.
     fn spawn(&self, request: Request) -> impl Future<Output = S3Result<Response>> + use<B> {
         let gateway = self.gateway.clone();
-        let task =
-            AbortOnDropHandle::new(tokio::spawn(async move { super::serve(&gateway, request, &mut None).await }));
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            super::serve(&gateway, request, &mut Claim::default()).await
+        }));
         async {
             task.await.map_err(|error| Error::internal(format!("an operation of the catalog has ended: {error}")))?
         }
@@ -146,7 +148,7 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
             CallContext::new(request.id.clone(), Some(request.identity.user().clone()), self.gateway.shared.timeout())
                 .with_protocol(Protocol::Native, request.peer.secure)
                 .with_origin(request.peer.client, self.gateway.shared.request_ids.gateway_id());
-        let ctx = request.add_session(ctx).with_table_cleanup();
+        let ctx = request.add_credential(ctx).with_table_cleanup();
         let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
         Ok((
             ctx,

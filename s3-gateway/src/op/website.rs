@@ -13,7 +13,7 @@ use ozone_common::name::S3_VOLUME;
 use super::backend::Backend;
 use super::{Admission, Request, serve};
 use crate::access::Extras;
-use crate::auth::RequestHead;
+use crate::auth::{Claim, RequestHead};
 use crate::body::Body;
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -381,7 +381,7 @@ pub(crate) async fn serve_website<B: Backend>(
                 extras: Extras { is_website: true, ..Extras::default() },
                 admission: Admission::None,
             };
-            serve(gateway, request, &mut None).await
+            serve(gateway, request, &mut Claim::default()).await
         };
         serve_page(website, &PageRequest { scheme: peer.scheme(), host, path: &key, query, is_head }, fetch).await
     };

@@ -11,7 +11,7 @@ use ozone_s3_copy::Store;
 
 use super::Job;
 use crate::access::Extras;
-use crate::auth::VerifiedIdentity;
+use crate::auth::{Claim, VerifiedIdentity};
 use crate::body::Body;
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Result};
@@ -66,5 +66,5 @@ async fn serve(Job { gateway, lease, .. }: &Job, Parts { method, uri, headers, .
         extras: Extras { is_site_worker: true, ..Extras::default() },
         admission: Admission::None,
     };
-    op::serve(gateway, request, &mut None).await
+    op::serve(gateway, request, &mut Claim::default()).await
 }

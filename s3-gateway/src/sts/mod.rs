@@ -18,7 +18,7 @@ mod role;
 use std::net::IpAddr;
 
 use ozone_common::limits::STS_SESSION_SECONDS;
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_common::telemetry::Outcome;
 use ozone_iam::{Policy, ServiceAction};
 
 #[cfg(test)]
@@ -201,13 +201,15 @@ fn success_response(root: &'static str, result: &'static str, id: &str, fill: im
     }))
 }
 
-/// Writes an audit record that links a temporary access key to its user, so that later requests can be traced.
-pub(crate) fn audit_session(user: &str, op: &'static str, credentials: &Credentials, request_id: &str, client: IpAddr) {
-    let resource = &credentials.access_key;
-    audit_from(
-        &Record { role: "s3g", who: user, op, resource, outcome: Outcome::Success, request_id },
-        Source { client: Some(client), protocol: Protocol::S3, ..Source::default() },
-    );
+/// Writes an audit record that links a temporary access key to its user and to the access key that obtained it, if any.
+pub(crate) fn audit_session(
+    signer: (&str, &str),
+    op: &'static str,
+    credentials: &Credentials,
+    request_id: &str,
+    client: IpAddr,
+) {
+    crate::audit::records(signer, op, request_id, client).add(&credentials.access_key, "", Outcome::Success);
 }
 
 /// Returns the error document in the format of STS.
@@ -295,7 +297,7 @@ async fn serve_action<B: Backend>(
     let role = Role { action: ServiceAction::AssumeRole, path: &request.role, peer };
     let claims = role.assume(sts, caller.identity.account(), request.claims.clone()).await?;
     let credentials = sts.access.authenticator.create_session(&caller, claims, &*sts.shared.env.rng).await?;
-    audit_session(caller.identity.user(), "AssumeRole", &credentials, id, peer.client);
+    audit_session(caller.identity.signer(), "AssumeRole", &credentials, id, peer.client);
     Ok(success_response("AssumeRoleResponse", "AssumeRoleResult", id, |out| {
         write_credentials(out, &credentials, request.claims.expires_ms);
         write_role(out, account, &request);
@@ -348,7 +350,7 @@ async fn assume_role_with_web_identity<B>(
     let role = Role { action: ServiceAction::AssumeRoleWithWebIdentity, path: &request.role, peer };
     let Federated { credentials, claims, provider, subject } =
         federate(sts, form.require("WebIdentityToken")?, request.claims.clone(), Some(role)).await?;
-    audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id, peer.client);
+    audit_session((&claims.federated_user, ""), "AssumeRoleWithWebIdentity", &credentials, id, peer.client);
     Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
         write_credentials(out, &credentials, claims.expires_ms);
         write_role(out, &claims.federated_user, &request);

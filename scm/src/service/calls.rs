@@ -76,7 +76,7 @@ impl RequestHandler {
             let record = Record { role: "scm", who: &who, op: name, resource: &resource, outcome, request_id };
             let is_console = call.peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Console);
             let protocol = if is_console { Protocol::Console } else { Protocol::Native };
-            audit_from(&record, Source { real_user, client: call.peer.address, protocol });
+            audit_from(&record, Source { real_user, client: call.peer.address, protocol, ..Source::default() });
         }
         ozone_rpc::typed::SCM.check_response(&call.request, outcome?)
     }

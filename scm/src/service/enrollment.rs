@@ -52,7 +52,7 @@ fn audit(who: &str, role: &str, secret: &[u8], outcome: Outcome<'_>, client: Opt
     let role: String = role.chars().take(16).collect();
     let resource = &format!("{role} token {}", Token::name(&tokens::hash(secret)));
     let record = Record { role: "scm", who, op: "JOIN", resource, outcome, request_id: "" };
-    audit_from(&record, Source { real_user: "", client, protocol: Protocol::Native });
+    audit_from(&record, Source { client, protocol: Protocol::Native, ..Source::default() });
 }
 
 async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {

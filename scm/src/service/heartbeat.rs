@@ -198,7 +198,7 @@ async fn reject(queue: &mpsc::Sender<Outgoing>, connection: &ConnectionInfo, fir
 fn audit_registration(connection: &ConnectionInfo, resource: &str, outcome: Outcome<'_>) {
     let who = connection.certificate.as_ref().map_or("datanode", |subject| &subject.id);
     let record = Record { role: "scm", who, op: "REGISTER", resource: &resource, outcome, request_id: "" };
-    audit_from(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
+    audit_from(&record, Source { client: connection.address, protocol: Protocol::Native, ..Source::default() });
 }
 
 /// Authenticates a datanode and waits until its record is logged. Returns the datanode's id and the stream's number.

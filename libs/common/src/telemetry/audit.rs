@@ -1,8 +1,9 @@
-//! The audit log, which has one line per change and per denied request, and optionally per read.
+//! The audit log, which has one line per change and per denied request, and optionally per read. A batch has one line
+//! per item.
 //!
 //! ```text
-//! TIME role=om user=alice op=CREATE_BUCKET resource=/s3v/photos result=SUCCESS request_id=4f1c real_user=hive
-//!      protocol=hdfs decision=allow client=192.0.2.1
+//! TIME role=om user=alice op=CREATE_BUCKET resource=/s3v/photos result=SUCCESS request_id=4f1c version=-
+//!      access_key=- real_user=hive protocol=hdfs decision=allow client=192.0.2.1
 //! ```
 //! Values that contain special characters are quoted and escaped, so that a crafted name cannot forge a line.
 
@@ -14,6 +15,11 @@ use ozone_telemetry::{audit_file, json};
 use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
 use crate::{Error, ErrorCode};
+
+/// LIMIT: bytes of an error's message in a record. Each record of a refused batch repeats it.
+const REASON_MAX: usize = 4096;
+/// The number of bytes from which a batch passes its lines to the file's writer.
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// The outcome of an audited operation.
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +105,8 @@ impl Protocol {
 pub struct Source<'a> {
     /// The authenticated user who acts as [`Record::who`], such as a proxy user. Empty if the user acts in person.
     pub real_user: &'a str,
+    /// The ID of the access key that the client presented, or an empty string. It is verified only if there is a user.
+    pub access_key: &'a str,
     /// The client's address.
     pub client: Option<IpAddr>,
     /// The protocol that the client used.
@@ -118,7 +126,7 @@ pub fn audit_with_client(record: &Record<'_>, client: Option<IpAddr>) {
 /// Writes a JSON object in another product's format as one line, to the same places as [`audit_from`].
 pub fn audit_json(record: String) {
     tracing::info!(target: "audit", %record);
-    audit_file::append(|| record + "\n");
+    audit_file::append(&(record + "\n"));
 }
 
 /// Writes a record to the audit file, if one is configured, and to the `audit` tracing target, if that is enabled.
@@ -126,27 +134,66 @@ pub fn audit_json(record: String) {
 /// The record's decision is `deny` if the outcome is `PermissionDenied`, `Unauthenticated` or `InvalidToken`, and
 /// `allow` otherwise.
 pub fn audit_from(record: &Record<'_>, source: Source<'_>) {
-    let source = Source { client: source.client.map(|address| address.to_canonical()), ..source };
-    if tracing::enabled!(target: "audit", tracing::Level::INFO) {
-        let (result, reason) = record.result();
-        let escaped = Escaped(record.resource);
-        let resource: &dyn fmt::Display = if json::is_enabled() { record.resource } else { &escaped };
-        tracing::info!(
-            target: "audit",
-            role = record.role, user = record.who, op = record.op, resource = %resource,
-            result, reason, request_id = record.request_id, real_user = source.real_user,
-            protocol = source.protocol.name(), decision = record.decision(),
-            client = source.client.map(tracing::field::display)
-        );
+    let Record { role, who, op, resource, outcome, request_id } = *record;
+    AuditBatch::new(Audited { role, who, op, request_id, source }).add(resource, "", outcome);
+}
+
+/// What all records of one request have in common. [`Record`] describes the fields.
+#[derive(Clone, Copy)]
+#[allow(missing_docs, reason = "the fields are those of `Record`")]
+pub struct Audited<'a> {
+    pub role: &'static str,
+    pub who: &'a str,
+    pub op: &'static str,
+    pub request_id: &'a str,
+    pub source: Source<'a>,
+}
+
+/// Writes the records of one request, to the same places as [`audit_from`]. The last ones are written when it is dropped.
+pub struct AuditBatch<'a> {
+    request: Audited<'a>,
+    /// `None` without an audit file.
+    lines: Option<Lines>,
+}
+
+impl<'a> AuditBatch<'a> {
+    /// Starts the records of a request, which all have the present time.
+    pub fn new(mut request: Audited<'a>) -> Self {
+        request.source.client = request.source.client.map(|address| address.to_canonical());
+        let format = if json::is_enabled() { Format::Json } else { Format::Text };
+        let lines = audit_file::exists().then(|| Lines::new(&request, format, format.start_line()));
+        Self { request, lines }
     }
-    audit_file::append(|| {
-        if json::is_enabled() {
-            return record.to_json(source);
+
+    /// Adds the record of one item. `version` is the ID of an object's version, or empty.
+    pub fn add(&mut self, resource: &dyn fmt::Display, version: &str, outcome: Outcome<'_>) {
+        if tracing::enabled!(target: "audit", tracing::Level::INFO) {
+            let Audited { role, who, op, request_id, source } = self.request;
+            let (result, reason) = outcome.result();
+            let escaped = Escaped(resource);
+            let resource: &dyn fmt::Display = if json::is_enabled() { resource } else { &escaped };
+            tracing::info!(
+                target: "audit",
+                role, user = who, op, resource = %resource, result, reason, request_id, version,
+                access_key = source.access_key, real_user = source.real_user, protocol = source.protocol.name(),
+                decision = outcome.decision(), client = source.client.map(tracing::field::display)
+            );
         }
-        let mut line = String::with_capacity(256);
-        record.write(&mut line, SystemClock.now_ms(), source);
-        line
-    });
+        let Some(lines) = &mut self.lines else { return };
+        lines.add(resource, version, outcome);
+        if lines.text.len() >= CHUNK_SIZE {
+            audit_file::append(&lines.text);
+            lines.text.clear();
+        }
+    }
+}
+
+impl Drop for AuditBatch<'_> {
+    fn drop(&mut self) {
+        if let Some(lines) = self.lines.as_ref().filter(|lines| !lines.text.is_empty()) {
+            audit_file::append(&lines.text);
+        }
+    }
 }
 
 impl Outcome<'_> {
@@ -155,63 +202,104 @@ impl Outcome<'_> {
         use ErrorCode::{InvalidToken, PermissionDenied, Unauthenticated};
         matches!(self, Self::Failure(error) if matches!(error.code, PermissionDenied | Unauthenticated | InvalidToken))
     }
-}
 
-impl Record<'_> {
     fn result(&self) -> (&'static str, &str) {
-        match self.outcome {
-            Outcome::Success => ("SUCCESS", ""),
-            Outcome::AllowedBy(rule) => ("SUCCESS", rule),
-            Outcome::Failure(error) => (error.code.name(), &error.message),
+        match self {
+            Self::Success => ("SUCCESS", ""),
+            Self::AllowedBy(rule) => ("SUCCESS", rule),
+            Self::Failure(error) => {
+                (error.code.name(), &error.message[..error.message.floor_char_boundary(REASON_MAX)])
+            }
         }
     }
 
     fn decision(&self) -> &'static str {
-        if self.outcome.is_denial() { "deny" } else { "allow" }
+        if self.is_denial() { "deny" } else { "allow" }
+    }
+}
+
+/// The format of the audit file. In JSON, a record has the same line as it has in the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Text,
+    Json,
+}
+
+impl Format {
+    /// Returns the part of a line before its first field, with the current time.
+    fn start_line(self) -> String {
+        match self {
+            Self::Text => Utc::from_ms(SystemClock.now_ms()).to_string(),
+            Self::Json => json::start_line(tracing::Level::INFO, "audit", ""),
+        }
     }
 
-    /// Returns the same line as the log has for this record in JSON.
-    fn to_json(self, source: Source<'_>) -> String {
-        let (result, reason) = self.result();
-        let resource = self.resource.to_string();
-        let client = source.client.map(|client| client.to_string()).unwrap_or_default();
-        let fields = [
-            ("role", self.role),
-            ("user", self.who),
-            ("op", self.op),
-            ("resource", resource.as_str()),
-            ("result", result),
-            ("reason", reason),
-            ("request_id", self.request_id),
-            ("real_user", source.real_user),
-            ("protocol", source.protocol.name()),
-            ("decision", self.decision()),
-            ("client", client.as_str()),
+    fn push(self, line: &mut String, name: &str, value: &str) {
+        if self == Self::Json {
+            line.extend([if line.ends_with('{') { "\"" } else { ",\"" }, name, "\":"]);
+            return json::push_text(line, value);
+        }
+        line.push(' ');
+        line.push_str(name);
+        line.push('=');
+        if value.is_empty() {
+            line.push('-');
+        } else if value != "-" && value.bytes().all(|b| b.is_ascii_graphic() && !matches!(b, b'"' | b'\\' | b'=')) {
+            line.push_str(value);
+        } else {
+            write!(line, "\"{}\"", value.escape_debug()).expect("writing to a String does not fail");
+        }
+    }
+}
+
+/// The lines of one request. The fields that they share are formatted once.
+struct Lines {
+    format: Format,
+    /// The start of a line up to `op`, the field `request_id`, those from `access_key` to `protocol`, and the end.
+    shared: [String; 4],
+    resource: String,
+    text: String,
+}
+
+impl Lines {
+    fn new(request: &Audited<'_>, format: Format, start: String) -> Self {
+        let Audited { role, who, op, request_id, source: Source { real_user, access_key, client, protocol } } =
+            *request;
+        let extend = |mut text: String, fields: &[(&str, &str)]| {
+            text.reserve(96);
+            fields.iter().for_each(|(name, value)| format.push(&mut text, name, value));
+            text
+        };
+        let end = match (client, format) {
+            (None, Format::Json) => String::new(),
+            _ => extend(String::new(), &[("client", &client.map(|client| client.to_string()).unwrap_or_default())]),
+        };
+        let source = [("access_key", access_key), ("real_user", real_user), ("protocol", protocol.name())];
+        let shared = [
+            extend(start, &[("role", role), ("user", who), ("op", op)]),
+            extend(String::new(), &[("request_id", request_id)]),
+            extend(String::new(), &source),
+            end + if format == Format::Json { json::LINE_END } else { "\n" },
         ];
-        let known = fields.len() - usize::from(client.is_empty());
-        json::line(tracing::Level::INFO, "audit", "", &fields[..known])
+        Self { format, shared, resource: String::with_capacity(128), text: String::with_capacity(512) }
     }
 
-    fn write(&self, line: &mut String, now_ms: u64, source: Source<'_>) {
-        write!(line, "{}", Utc::from_ms(now_ms)).expect("writing to a String does not fail");
-        let (result, reason) = self.result();
-        for (name, value) in [("role", self.role), ("user", self.who), ("op", self.op)] {
-            write_field(line, name, &value);
+    fn add(&mut self, resource: &dyn fmt::Display, version: &str, outcome: Outcome<'_>) {
+        let Self { format, shared: [start, request_id, source, end], resource: name, text } = self;
+        let (result, reason) = outcome.result();
+        name.clear();
+        write!(name, "{resource}").expect("writing to a String does not fail");
+        text.push_str(start);
+        format.push(text, "resource", name);
+        format.push(text, "result", result);
+        if !reason.is_empty() || *format == Format::Json {
+            format.push(text, "reason", reason);
         }
-        write_field(line, "resource", self.resource);
-        write_field(line, "result", &result);
-        if !reason.is_empty() {
-            write_field(line, "reason", &reason);
-        }
-        write_field(line, "request_id", &self.request_id);
-        write_field(line, "real_user", &source.real_user);
-        write_field(line, "protocol", &source.protocol.name());
-        write_field(line, "decision", &self.decision());
-        match source.client {
-            Some(client) => write_field(line, "client", &client),
-            None => write_field(line, "client", &""),
-        }
-        line.push('\n');
+        text.push_str(request_id);
+        format.push(text, "version", version);
+        text.push_str(source);
+        format.push(text, "decision", outcome.decision());
+        text.push_str(end);
     }
 }
 
@@ -226,22 +314,6 @@ impl fmt::Display for Escaped<'_> {
     }
 }
 
-fn write_field(line: &mut String, name: &str, value: &dyn fmt::Display) {
-    line.push(' ');
-    line.push_str(name);
-    line.push('=');
-    let start = line.len();
-    write!(line, "{value}").expect("writing to a String does not fail");
-    let value = &line[start..];
-    if value.is_empty() {
-        line.push('-');
-    } else if value == "-" || !value.bytes().all(|b| b.is_ascii_graphic() && !matches!(b, b'"' | b'\\' | b'=')) {
-        let quoted = format!("\"{}\"", value.escape_debug());
-        line.truncate(start);
-        line.push_str(&quoted);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -250,15 +322,58 @@ mod tests {
 
     use super::*;
 
+    const PROXY: Source<'_> = Source {
+        real_user: "hive x",
+        access_key: "AK1",
+        client: Some(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1))),
+        protocol: Protocol::WebHdfs,
+    };
+
     fn assert_line(record: &Record<'_>, expected: &str, decision: &str) {
-        let proxy = Source { real_user: "hive x", client: Some([192, 0, 2, 1].into()), protocol: Protocol::WebHdfs };
-        for (source, tail) in [
-            (Source::default(), format!("real_user=- protocol=- decision={decision} client=-")),
-            (proxy, format!("real_user=\"hive x\" protocol=webhdfs decision={decision} client=192.0.2.1")),
+        let Record { role, who, op, resource, outcome, request_id } = *record;
+        let proxy = "version=v1 access_key=AK1 real_user=\"hive x\" protocol=webhdfs";
+        for (source, version, tail) in [
+            (
+                Source::default(),
+                "",
+                format!("version=- access_key=- real_user=- protocol=- decision={decision} client=-"),
+            ),
+            (PROXY, "v1", format!("{proxy} decision={decision} client=192.0.2.1")),
         ] {
-            let mut line = String::new();
-            record.write(&mut line, 1_769_860_800_007, source);
-            assert_eq!(line, format!("2026-01-31T12:00:00.007Z {expected} {tail}\n"));
+            let mut lines = Lines::new(&Audited { role, who, op, request_id, source }, Format::Text, "TIME".into());
+            lines.add(resource, version, outcome);
+            assert_eq!(lines.text, format!("TIME {expected} {tail}\n"));
+        }
+    }
+
+    #[test]
+    fn each_item_has_its_own_json_line_with_a_limited_reason() {
+        let request = Audited { role: "om", who: "alice", op: "DELETE_KEYS", request_id: "4f1c", source: PROXY };
+        let mut lines = Lines::new(&request, Format::Json, Format::Json.start_line());
+        let error = Error::new(ErrorCode::PermissionDenied, format!("x{}", "é".repeat(REASON_MAX)));
+        lines.add(&"/v/b/{", "v1", Outcome::Success);
+        lines.add(&"/v/b/\"\n", "", Outcome::Failure(&error));
+        let reason = &error.message[..REASON_MAX - 1];
+        let items = [("/v/b/{", "SUCCESS", "", "v1", "allow"), ("/v/b/\"\n", "PERMISSION_DENIED", reason, "", "deny")];
+        assert_eq!(lines.text.lines().count(), items.len());
+        for (line, (resource, result, reason, version, decision)) in lines.text.split_inclusive('\n').zip(items) {
+            let fields = [
+                ("role", "om"),
+                ("user", "alice"),
+                ("op", "DELETE_KEYS"),
+                ("resource", resource),
+                ("result", result),
+                ("reason", reason),
+                ("request_id", "4f1c"),
+                ("version", version),
+                ("access_key", "AK1"),
+                ("real_user", "hive x"),
+                ("protocol", "webhdfs"),
+                ("decision", decision),
+                ("client", "192.0.2.1"),
+            ];
+            let expected = json::line(tracing::Level::INFO, "audit", "", &fields);
+            assert_eq!(line.split_once("\"level\"").unwrap().1, expected.split_once("\"level\"").unwrap().1);
         }
     }
 

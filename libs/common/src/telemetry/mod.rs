@@ -5,7 +5,9 @@
 
 mod audit;
 
-pub use audit::{Outcome, Protocol, Record, Source, audit, audit_from, audit_json, audit_with_client};
+pub use audit::{
+    AuditBatch, Audited, Outcome, Protocol, Record, Source, audit, audit_from, audit_json, audit_with_client,
+};
 pub use ozone_telemetry::{
     Collector, DefaultAudit, LogFormat, LogSettings, RateLimit, Scraper, Span, TelemetryConfig, TelemetryError,
     describe_metrics, flush_audit, init, init_with, install_metrics, install_tracer, json, parse_log_filter,

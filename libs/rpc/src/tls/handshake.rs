@@ -108,7 +108,7 @@ impl Tls {
             let role = identity.subject.role.name();
             let outcome = Outcome::Failure(&error);
             let record = Record { role, who: "", op: "CONNECT", resource: &presented, outcome, request_id: "" };
-            audit_refusal(&record, Source { real_user: "", client, protocol });
+            audit_refusal(&record, Source { client, protocol, ..Source::default() });
         }
         Err(error)
     }

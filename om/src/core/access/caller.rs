@@ -65,7 +65,21 @@ pub struct Caller {
 
 /// Carries the name of the rule that has allowed a request to the audit log. The default discards it.
 #[derive(Clone, Debug, Default)]
-pub struct RuleNote(Option<Arc<parking_lot::Mutex<&'static str>>>);
+pub struct RuleNote(Option<Arc<parking_lot::Mutex<RuleNames>>>);
+
+/// The rules that have allowed a request and the items of its batch. An empty name stands for none.
+#[derive(Debug, Default)]
+pub(crate) struct RuleNames {
+    last: &'static str,
+    by_item: Vec<&'static str>,
+}
+
+impl RuleNames {
+    /// Returns the rule that has allowed the item at `index`, or else the whole request.
+    pub(crate) fn of(&self, index: usize) -> &'static str {
+        self.by_item.get(index).copied().unwrap_or(self.last)
+    }
+}
 
 impl RuleNote {
     /// Returns a note that keeps the name.
@@ -73,15 +87,19 @@ impl RuleNote {
         Self(Some(Arc::default()))
     }
 
-    pub(super) fn set(&self, name: &'static str) {
-        if let Some(note) = &self.0 {
-            *note.lock() = name;
+    /// Notes the rule that has allowed the request, or one `item` of its batch.
+    pub(super) fn set(&self, name: &'static str, item: Option<usize>) {
+        let Some(mut names) = self.0.as_ref().map(|note| note.lock()) else { return };
+        let Some(index) = item else { return names.last = name };
+        if names.by_item.len() <= index {
+            names.by_item.resize(index + 1, "");
         }
+        names.by_item[index] = name;
     }
 
-    /// Returns the name, or an empty string.
-    pub(crate) fn get(&self) -> &'static str {
-        self.0.as_ref().map_or("", |note| *note.lock())
+    /// Removes the names from the note, and returns them.
+    pub(crate) fn take(&self) -> RuleNames {
+        self.0.as_ref().map(|note| std::mem::take(&mut *note.lock())).unwrap_or_default()
     }
 }
 

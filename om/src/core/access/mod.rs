@@ -186,7 +186,8 @@ pub(crate) fn decide<'a>(
     let verdict = match checked {
         Ok(permissions) => {
             if !question.required.is_empty() {
-                caller.rule_note.set(rule.allowing_name(caller.is_allowed_by_policy(), settings.enforces_acls(caller)));
+                let name = rule.allowing_name(caller.is_allowed_by_policy(), settings.enforces_acls(caller));
+                caller.rule_note.set(name, question.item);
             }
             Ok(Allowed { caller, permissions, shared_path })
         }

@@ -7,6 +7,7 @@ use ozone_common::Error;
 use ozone_proto::consensus::v1::{checkpoint_command, group_command};
 use ozone_proto::om::v1::{self as om, authorize, om_request::Op};
 
+pub use self::items::Items;
 pub use self::resource::Resource;
 use super::access::Required;
 use super::authorize::Rule;
@@ -87,6 +88,7 @@ macro_rules! declare {
 mod buckets;
 mod cluster;
 mod files;
+mod items;
 mod keys;
 mod resource;
 mod site;
@@ -224,12 +226,6 @@ pub fn wrapped(request: &om::Authorize) -> Option<Op> {
     Some(convert!(
         CommitKey CommitPart LookupKey SetTags SetS3Acl SetLock GetSetting InfoBucket ListKeys SyncFile DeletePath
     ))
-}
-
-/// Returns the action that a request checks, if it is an `Authorize`.
-pub fn wrapped_action(op: &Op) -> Option<Action> {
-    let Op::Authorize(request) = op else { return None };
-    Some(classify(&wrapped(request)?).0)
 }
 
 /// Checks the lengths of the lists in a request.
