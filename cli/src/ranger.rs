@@ -31,9 +31,9 @@ pub struct Ranger {
 enum Command {
     /// List the parts of a service's policies that O3 cannot enforce
     ///
-    /// Needs no cluster. Exits with 5 if it finds any.
+    /// Needs no cluster. Exits with 5 if it finds any. For an export, it also names what the file cannot show.
     Check {
-        /// Policies in JSON: a plugin's cache file, or an export from Ranger Admin
+        /// Policies in JSON: a plugin's cache file, or an export or API response from Ranger Admin
         file: PathBuf,
         /// The plugin's cache file of roles
         #[arg(long, value_name = "FILE")]
@@ -104,8 +104,14 @@ fn check(file: &Path, roles: Option<&Path>, tags: Option<&Path>, output: Output)
     }));
     let (service, kind, count) = (engine.service(), engine.kind().name(), engine.policy_count());
     let unsupported = Vec::from_iter(findings.iter().map(finding_json));
-    output.show(&json!({ "service": service, "type": kind, "policies": count, "unsupported": unsupported }), || {
-        let lines = String::from_iter(findings.iter().map(|finding| finding_text(finding) + "\n"));
+    let omitted = engine.omissions();
+    let report =
+        json!({ "service": service, "type": kind, "policies": count, "unsupported": unsupported, "omitted": omitted });
+    output.show(&report, || {
+        let mut lines = String::from_iter(findings.iter().map(|finding| finding_text(finding) + "\n"));
+        if !omitted.is_empty() {
+            lines += &format!("an export cannot show: {}; a plugin's cache file can\n", omitted.join(", "));
+        }
         let service = render::name(service.as_bytes());
         format!("{lines}service {service} of type {kind}; policies: {count}, unsupported parts: {}", findings.len())
     })?;

@@ -31,6 +31,14 @@ def test_check_lists_an_unsupported_condition_by_name(directory):
     write_policies(directory, "hadoop", "hdfs", 1, POLICIES[:1])
     assert output(check()) == "service hadoop of type hdfs; policies: 1, unsupported parts: 0\n"
 
+    (directory / "hadoop.json").write_text(json.dumps({"policies": [POLICIES[0] | {"service": "hadoop"}]}))
+    assert output(check()).startswith("an export cannot show: tag policies, security zones, superusers, audit filters;")
+    tags = {"serviceResources": [{"id": 1, "resourceElements": path("/pii")}], "resourceToTagIds": {"1": [1]}}
+    (directory / "tags.json").write_text(json.dumps(tags | {"tags": {"1": {"type": "PII"}}}))
+    result = check("--tags", directory / "tags.json")
+    assert result.returncode == 5
+    assert "tagged resources, whose tag policies an export lacks: denies unconditionally\n" in result.stdout
+
     (directory / "hadoop.json").write_text("{")
     assert_failed(check(), "cannot use the Ranger policies")
 

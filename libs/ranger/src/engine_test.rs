@@ -59,6 +59,8 @@ pub(crate) fn engine(policies: &[Value]) -> Engine {
         "serviceResources": [{"id": 1, "resourceElements": {"path": {"values": ["/pii"], "isRecursive": true}}}],
         "resourceToTagIds": {"1": [1]},
     });
+    // Without any policy of a tag service, an export denies all tagged resources.
+    let policies = [policies, &[with(allow("#unused", "alice"), "isEnabled", false.into())]].concat();
     let [policies, roles, tags] = [json!({"policies": policies}), roles, tags].map(|it| it.to_string().into_bytes());
     Engine::parse(Documents { policies: &policies, roles: Some(&roles), tags: Some(&tags) }).unwrap()
 }

@@ -154,9 +154,11 @@ objects! {
         enricher: Option<String>,
     }
     /// The members of an exported policy that name its service.
-    Origin {
+    Origin<'a> {
         service: Option<String>,
         service_type: Option<String>,
+        #[serde(borrow)]
+        resources: Option<&'a RawValue>,
     }
     Policy {
         id: Option<i64>,

@@ -1,9 +1,9 @@
 //! Evaluates Apache Ranger's policies for its `hdfs` and `ozone` services, without I/O or a clock.
 //!
-//! [`Engine::parse`] (`load`) reads the documents (`json`) and compiles each `policy` with the service's `definition`.
-//! A policy's resources become `selector`s of `pattern`s, which a `table` indexes by prefix. `decide` evaluates one
-//! resource, `below` a whole tree, and `audit` writes Ranger's audit lines. Whatever the engine cannot know is a third
-//! `truth` value, which satisfies a deny but never an allow. docs/internals/ranger.md describes the rules.
+//! [`Engine::parse`] (`load`) reads the documents (`json`, `export`) and compiles each `policy` with the service's
+//! `definition`. A policy's resources become `selector`s of `pattern`s, which a `table` indexes by prefix. `decide`
+//! evaluates one resource, `below` a whole tree, and `audit` writes Ranger's audit lines. Whatever the engine cannot know
+//! is a third `truth` value, which satisfies a deny but never an allow. docs/internals/ranger.md describes the rules.
 
 #![forbid(unsafe_code)]
 
@@ -12,6 +12,7 @@ mod below;
 mod condition;
 mod decide;
 mod definition;
+mod export;
 mod json;
 mod load;
 mod pattern;
@@ -47,7 +48,8 @@ pub const DOCUMENT_MAX: usize = 64 << 20;
 /// The JSON documents of one service.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Documents<'a> {
-    /// The download of the policies, a plugin's cache of it, or an export from Ranger Admin.
+    /// The download of the policies, a plugin's cache of it, an export from Ranger Admin, or the list of policies
+    /// that its public API returns.
     pub policies: &'a [u8],
     /// The download of the roles. Without it, a deny for a role applies to everybody.
     pub roles: Option<&'a [u8]>,
@@ -88,6 +90,7 @@ pub struct Engine {
     tags: Option<tags::Tags>,
     audit: audit::Rules,
     findings: Vec<Finding>,
+    omissions: Vec<&'static str>,
 }
 
 impl Engine {
@@ -124,6 +127,11 @@ impl Engine {
     /// Returns the features of the documents that O3 cannot enforce.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
+    }
+
+    /// Returns the parts of a service that a document of this form cannot show. A download shows all.
+    pub fn omissions(&self) -> &[&'static str] {
+        &self.omissions
     }
 }
 

@@ -1,6 +1,6 @@
 //! Validation of the documents, and their compilation into an engine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
@@ -11,7 +11,7 @@ use crate::principals::Principals;
 use crate::selector::Selector;
 use crate::table::Table;
 use crate::tags::Tags;
-use crate::{Documents, Effect, Engine, Error, Finding, Kind, PolicyInfo, Versions, audit, json};
+use crate::{Documents, Effect, Engine, Error, Finding, Kind, PolicyInfo, Versions, audit, export, json};
 
 impl Engine {
     /// Compiles the documents of a service. A policy that is malformed or unsupported becomes a [`Finding`].
@@ -22,9 +22,14 @@ impl Engine {
     /// `hdfs` nor `ozone`.
     pub fn parse(documents: Documents<'_>) -> Result<Self, Error> {
         let refuse = |cause| Error { document: "policies", cause };
-        let mut source: json::Service<'_> = json::parse("policies", documents.policies)?;
+        let is_list = documents.policies.trim_ascii_start().starts_with(b"[");
+        let mut source: json::Service<'_> = match is_list {
+            true => json::Service { policies: json::parse("policies", documents.policies)?, ..Default::default() },
+            false => json::parse("policies", documents.policies)?,
+        };
         let is_export = source.service_def.is_none();
-        let (kind, service) = if is_export { split_export(&mut source) } else { identify(&source) }.map_err(refuse)?;
+        let (kind, service) = if is_export { export::split(&mut source) } else { identify(&source) }.map_err(refuse)?;
+        let kind = kind_of(&kind).map_err(refuse)?;
         let tag_source = source.tag_policies.as_deref();
         let definition = Definition::new(source.service_def.as_ref(), kind, false).map_err(refuse)?;
         let tag_definition = tag_source.and_then(|it| it.service_def.as_ref());
@@ -47,6 +52,9 @@ impl Engine {
             findings,
         };
         let zones = loader.add_all(&source);
+        if is_export && tag_source.is_none() && tags.as_ref().is_some_and(|tags| !tags.by_resource.is_empty()) {
+            loader.deny_all_tags(&service);
+        }
         let Loader { mut principals, mut policies, rows: [by_resource, by_tag], mut findings, .. } = loader;
         policies.shrink_to_fit();
 
@@ -67,6 +75,7 @@ impl Engine {
             by_resource: Table::new(by_resource),
             by_tag: Table::new(by_tag),
             zones: Table::new(zones),
+            omissions: if is_export { export::omissions(&source, is_list) } else { Vec::new() },
             zone_names: source.security_zones.iter().flatten().map(|(name, _)| name.clone()).collect(),
             kind,
             service,
@@ -86,8 +95,8 @@ fn kind_of(name: &str) -> Result<Kind, String> {
 }
 
 /// Returns the type and name of a download's service.
-fn identify(source: &json::Service<'_>) -> Result<(Kind, String), String> {
-    let kind = kind_of(source.service_def.as_ref().map_or("", |definition| &definition.name))?;
+fn identify(source: &json::Service<'_>) -> Result<(String, String), String> {
+    let kind = source.service_def.as_ref().map(|definition| definition.name.clone()).unwrap_or_default();
     // An empty list of changes without policies means that nothing has changed, not that there are no policies.
     let has_no_policies = source.policies.as_ref().is_none_or(|policies| policies.is_empty());
     let mut zones = source.security_zones.iter().flatten();
@@ -100,31 +109,6 @@ fn identify(source: &json::Service<'_>) -> Result<(Kind, String), String> {
         return Err("the document has neither `policies` nor `policyVersion`".into());
     }
     Ok((kind, source.service_name.clone().ok_or("the document has no `serviceName`")?))
-}
-
-/// Returns the type and name of an export's service, and moves its tag policies to where a download has them.
-fn split_export(source: &mut json::Service<'_>) -> Result<(Kind, String), String> {
-    let all = source.policies.take().ok_or("the document has neither `serviceDef` nor `policies`")?;
-    let (mut policies, mut tag_policies, mut services) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for text in all.0 {
-        let origin: json::Origin = serde_json::from_str(text.get()).unwrap_or_default();
-        let is_tag = origin.service_type.as_deref() == Some("tag");
-        if is_tag { &mut tag_policies } else { &mut policies }.push(text);
-        services.extend(origin.service_type.map(|kind| (is_tag, kind, origin.service.unwrap_or_default())));
-    }
-    let mut services = services.into_iter();
-    let (_, kind, name) =
-        services.next().ok_or("the document has no `serviceDef`, and no policy has a `serviceType`")?;
-    // Tag services sort last, and one of them may accompany the service.
-    if let Some((_, (_, _, other))) = services.enumerate().find(|(index, (is_tag, ..))| !is_tag || *index > 0) {
-        return Err(format!("the export has the services `{name}` and `{other}`; export one service"));
-    }
-    source.policies = Some(json::List(policies));
-    if !tag_policies.is_empty() {
-        let policies = Some(json::List(tag_policies));
-        source.tag_policies = Some(Box::new(json::Service { policies, ..json::Service::default() }));
-    }
-    Ok((kind_of(&kind)?, name))
 }
 
 fn parse_roles(bytes: &[u8]) -> Result<json::Roles, Error> {
@@ -223,6 +207,23 @@ impl<'a> Loader<'a> {
         let policy = Policy::new(&source, info, zone, definition, &mut self.principals, &mut unsupported);
         self.report(&policy.info, policy.effects(unsupported));
         self.policies.push(policy);
+    }
+
+    /// Stands in for tag policies that are unknown, any of which may be a deny of the highest priority.
+    fn deny_all_tags(&mut self, service: &str) {
+        let [_, definition] = self.definitions;
+        let source = json::Policy {
+            resources: Some(definition.everything()),
+            policy_priority: Some(i32::MAX),
+            is_deny_all_else: Some(true),
+            ..json::Policy::default()
+        };
+        let info = PolicyInfo { id: -1, version: -1, name: service.to_owned(), zone: String::new(), is_tag: true };
+        let mut unsupported = Unsupported::default();
+        self.add_resources(&source, &info, &mut unsupported);
+        let feature = "tagged resources, whose tag policies an export lacks".to_owned();
+        self.report(&info, [(feature, Effect::DeniesUnconditionally)]);
+        self.policies.push(Policy::new(&source, info, Some(0), definition, &mut self.principals, &mut unsupported));
     }
 
     /// Adds the rows of the next policy, and returns whether it has any.

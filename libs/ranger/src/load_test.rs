@@ -34,7 +34,7 @@ fn other_documents_cannot_pass_for_an_empty_service() {
     let other_service = with(allow("/", "alice"), "service", "second".into());
     for (policies, cause) in [
         (json!({}), "neither"),
-        (json!([]), "neither"),
+        (json!([]), "serviceType"),
         (json!(null), "malformed"),
         (json!({"statusCode": 1, "msgDesc": "no such service"}), "neither"),
         (json!({"policies": []}), "serviceType"),
@@ -65,6 +65,52 @@ fn other_documents_cannot_pass_for_an_empty_service() {
         check_refused(Engine::parse(Documents { roles: Some(bad.as_bytes()), ..documents }), "roles", "");
         check_refused(Engine::parse(Documents { tags: Some(bad.as_bytes()), ..documents }), "tags", "");
     }
+}
+
+#[test]
+fn export_without_tag_policies_denies_tagged_resources() {
+    let resources = json!([{"id": 1, "resourceElements": {"path": {"values": ["/pii"], "isRecursive": true}}}]);
+    let tags = json!({"tags": {"1": {"type": "PII"}}, "serviceResources": resources, "resourceToTagIds": {"1": [1]}});
+    let (open, no_tags) = (with(allow("/", "alice"), "policyPriority", 1.into()), json!({"tagVersion": 1}));
+    let mut complete = with(download(), "policies", json!([open]));
+    complete["serviceDef"]["resources"][0]["matcher"] =
+        "org.apache.ranger.plugin.resourcematcher.RangerPathResourceMatcher".into();
+    for (policies, tags, is_denied) in [
+        (json!({"policies": [open]}), &tags, true),
+        (json!([open]), &tags, true),
+        (json!({"policies": [open]}), &no_tags, false),
+        (json!({"policies": [open, deny("#PII", "bob")]}), &tags, false),
+        // A download shows that the service has no tag policies.
+        (complete, &tags, false),
+    ] {
+        let [policies, tags] = [&policies, tags].map(|it| it.to_string().into_bytes());
+        let engine = Engine::parse(Documents { policies: &policies, roles: None, tags: Some(&tags) }).unwrap();
+        let outcomes = ["/pii/f", "/other"].map(|path| engine.decide(&read(path)).outcome);
+        assert_eq!(outcomes, [if is_denied { Outcome::Denied } else { Outcome::Allowed }, Outcome::Allowed]);
+        assert!(!is_denied || engine.outcome_below(&read("/")) != Some(Outcome::Allowed));
+        let effects = Vec::from_iter(engine.findings().iter().map(|finding| finding.effect));
+        assert_eq!(effects, Vec::from_iter(is_denied.then_some(Effect::DeniesUnconditionally)));
+    }
+}
+
+#[test]
+fn exports_of_each_form_name_their_service_and_their_omissions() {
+    let untyped = |policy| with(policy, "serviceType", Value::Null);
+    let (path, tag) = (allow("/", "alice"), deny("#PII", "bob"));
+    let old = json!({"policies": [untyped(path.clone()), untyped(tag)]});
+    let all = "tag policies, security zones, superusers, audit filters";
+    for (policies, kind, count, omissions) in [
+        (json!([path]), Kind::Hdfs, 1, &*format!("{all}, further pages of policies")),
+        (old, Kind::Hdfs, 2, "security zones, superusers, audit filters"),
+        (json!({"policies": [untyped(allow("v b k", "alice"))]}), Kind::Ozone, 1, all),
+        (download(), Kind::Hdfs, 0, ""),
+    ] {
+        let engine = parse(&policies).unwrap();
+        assert_eq!((engine.kind(), engine.policy_count(), &*engine.omissions().join(", ")), (kind, count, omissions));
+    }
+    let hive = json!({"service": "hive", "resources": {"database": {"values": ["*"]}}});
+    check_refused(parse(&json!([hive])), "policies", "serviceType");
+    check_refused(parse(&json!([untyped(path), hive])), "policies", "export one service");
 }
 
 #[test]

@@ -62,6 +62,8 @@ mod prefetch;
 mod prefetch_test;
 mod ranger;
 #[cfg(test)]
+mod ranger_poll_test;
+#[cfg(test)]
 mod ranger_test;
 mod rate_limit;
 mod read_check;

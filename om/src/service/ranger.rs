@@ -1,7 +1,6 @@
 //! Handlers for Ranger's services and bindings, and the audit lines of its decisions.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
 use ozone_common::limits::KEY_LENGTH_MAX;
@@ -11,6 +10,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op, ranger_service};
 use ozone_ranger::Event;
 
 use super::{AccessService, Context, reply};
+use crate::background::ranger::HOST;
 use crate::core::buckets::binding;
 use crate::core::command::{BoundName, Command, RangerCommand};
 use crate::log::Log;
@@ -19,8 +19,8 @@ use crate::tables::ranger;
 
 /// LIMIT: findings, and bound names, that the status lists for one service.
 const LISTED_MAX: usize = 1000;
-
-static HOST: LazyLock<String> = LazyLock::new(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
+/// How much older than its `interval` the last check of a service may be. A poll that hangs reports no error itself.
+const OVERDUE_MS: u64 = 120_000;
 
 /// Returns the name that HDFS has for an operation, on which Ranger's audit filters match.
 const fn hdfs_name(action: Action) -> &'static str {
@@ -92,11 +92,14 @@ impl<L: Log> AccessService<L> {
             let engine = row.and_then(|row| self.shared.ranger.engine(&row.digest));
             let polled = self.shared.ranger.polled(name);
             let checked_ms = row.map_or(0, |row| row.checked_ms.max(polled.checked_ms));
+            let age_ms = row.map_or(0, |_| self.shared.now_ms().saturating_sub(checked_ms));
+            let interval_ms = configured.get(name).map_or(0, |source| source.interval.duration().as_millis() as u64);
             let error = match &engine {
                 _ if !polled.error.is_empty() => polled.error,
                 _ if !configured.contains_key(name) => "the service is not in om.ranger".to_owned(),
                 None => "the OM has yet to get its policies".to_owned(),
                 Some(_) if polled.checked_ms == 0 => "the OM has yet to check for a new version".to_owned(),
+                Some(_) if age_ms > interval_ms + OVERDUE_MS => "the check for a new version is overdue".to_owned(),
                 Some(_) => String::new(),
             };
             let findings = engine.as_deref().map_or(&[][..], ozone_ranger::Engine::findings);
@@ -122,7 +125,7 @@ impl<L: Log> AccessService<L> {
                 tag_version: versions.map_or(-1, |it| it.tags),
                 updated_ms: row.map_or(0, |row| row.updated_ms),
                 checked_ms,
-                age_ms: row.map_or(0, |_| self.shared.now_ms().saturating_sub(checked_ms)),
+                age_ms,
                 error,
                 findings: findings.iter().take(LISTED_MAX).map(finding).collect(),
                 finding_count: findings.len() as u64,

@@ -133,6 +133,15 @@ impl Bound {
 }
 
 #[tokio::test]
+async fn policies_are_not_current_while_no_check_finishes() {
+    let bound = Bound::new("hdfs", &[allow("bob", RWX, "/data")]).await;
+    bound.lake.0.clock.advance(149_000);
+    assert_eq!(bound.status().await.error, "");
+    bound.lake.0.clock.advance(2_000);
+    assert_eq!(bound.status().await.error, "the check for a new version is overdue");
+}
+
+#[tokio::test]
 async fn hdfs_policies_precede_modes_and_modes_decide_the_rest() {
     let policies = [allow("bob", RWX, "/data/secret"), deny("bob", "read", "/open/a"), deny("alice", "write", "/open")];
     let Bound { lake, .. } = &Bound::new("hdfs", &policies).await;

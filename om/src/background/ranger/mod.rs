@@ -3,27 +3,29 @@
 //! The leader polls each source, and stores a new version through the log. Every member builds an engine from the
 //! stored version, so an outage of Ranger, a restart and a new leader all keep the last policies.
 
+mod account;
 mod settings;
 mod source;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use ozone_common::Error;
 use ozone_common::config::TimeSpan;
-use ozone_ranger::{Engine, Kind};
+use ozone_ranger::{Engine, Kind, Versions};
 use ozone_rpc::background::Task;
 use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 
+use self::account::Accounts;
 pub use self::settings::RangerSource;
 pub(crate) use self::settings::validate;
-use self::source::{Document, Fetched};
+use self::source::{Document, Fetched, Poll};
 use crate::core::access::ranger::{Engines, RangerCall};
 use crate::core::command::Command;
 use crate::core::ranger::RangerCommand;
@@ -36,6 +38,13 @@ use crate::tables::ranger::{self, Documents, ServiceRow};
 const TICK: Duration = Duration::from_secs(1);
 /// How far the stored time of the last check may lag. Only a new leader needs it.
 const CHECKED_LAG_MS: u64 = 300_000;
+/// How long version numbers are trusted after a download of all documents. Ranger Admin repeats them for other policies
+/// if a service is created again, or its database is restored.
+const VERSIONS_TTL: Duration = Duration::from_mins(5);
+
+/// The name of this host, for Ranger's audit lines and its list of plugins.
+pub(crate) static HOST: LazyLock<String> =
+    LazyLock::new(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
 
 /// The result of the leader's polls of one service.
 #[derive(Clone, Default)]
@@ -52,6 +61,7 @@ pub(crate) struct Loaded {
     /// `None` while there are none, so that a request then allocates nothing.
     engines: RwLock<Option<Arc<Engines>>>,
     polled: Mutex<BTreeMap<String, Polled>>,
+    accounts: Accounts,
 }
 
 impl Loaded {
@@ -84,8 +94,8 @@ pub(crate) struct Service {
     task: Task,
     /// The boot time of the next poll.
     due: Duration,
-    /// Whether the stored version came from the present source, so that the two number their versions alike.
-    is_from_source: bool,
+    /// The boot time until which an equal version number at the source stands for the stored document.
+    versions_valid_until: Duration,
     /// The digests of the engines that this member keeps. A request may still use the earlier ones.
     digests: Vec<Bytes>,
     /// Engines that are out of use. Freeing one takes long, so no request must hold its last reference.
@@ -121,7 +131,7 @@ impl Service {
             task: shared.config.tasks.add_for("Ranger policies", name, &shared.env.clock),
             name: name.to_owned(),
             due: Duration::ZERO,
-            is_from_source: false,
+            versions_valid_until: Duration::ZERO,
             digests: Vec::new(),
             retired: Vec::new(),
             unusable: None,
@@ -149,7 +159,7 @@ impl Service {
         let loaded = self.load(shared).await;
         let now = shared.env.clock.boot();
         if !shared.can_run_background_work().await {
-            (self.is_from_source, self.due) = (false, now);
+            (self.versions_valid_until, self.due) = (Duration::ZERO, now);
             shared.ranger.polled.lock().remove(&self.name);
             return match loaded {
                 Err(error) => drop(self.task.record::<()>(Err(error))),
@@ -224,20 +234,27 @@ impl Service {
     /// Puts the source's present version in force. If only the roles or the tags cannot be had, their earlier version
     /// stays, so that new policies are not delayed.
     async fn poll<L: Log>(&mut self, shared: &Shared<L>, source: &RangerSource) -> Result<(), Error> {
+        // After any failure, the source may have been replaced.
+        let valid_until = std::mem::take(&mut self.versions_valid_until);
+        let now = shared.env.clock.boot();
+        let knows_versions = now < valid_until;
         shared.log.read_barrier().await?;
         let row = self.row(shared)?;
         let current = row.as_ref().and_then(|row| Some((row, shared.ranger.engine(&row.digest)?)));
-        let known = current.as_ref().filter(|_| self.is_from_source).map(|(_, engine)| engine.versions());
-        let service = (self.name.as_str(), source);
-        let policies =
-            source::get(service, Document::Policies, known.map_or(-1, |it| it.policies), &shared.env).await?;
-        let unchanged = current.as_ref().map(|(_, engine)| engine).filter(|_| policies.is_unchanged());
-        let get = async |document, is_needed: fn(&Engine) -> bool, known: Option<i64>| match unchanged {
-            Some(engine) if !is_needed(engine) => Ok(Fetched::Unchanged),
-            _ => source::get(service, document, known.unwrap_or(-1), &shared.env).await,
+        let known = current.as_ref().filter(|_| knows_versions).map(|(_, engine)| engine);
+        let (account, activated_ms) = (shared.ranger.accounts.of(source), row.as_ref().map_or(0, |row| row.updated_ms));
+        let poll = Poll { service: &self.name, source, account, activated_ms, env: &shared.env };
+        let policies = poll.get(Document::Policies, known.map(|engine| engine.versions().policies)).await?;
+        // A document that no policy needs is not kept current, so its version says nothing.
+        let get = async |document, is_needed: fn(&Engine) -> bool, version: fn(Versions) -> i64| {
+            let known = known.filter(|engine| is_needed(engine)).map(|engine| version(engine.versions()));
+            match known {
+                None if policies.is_unchanged() => Ok(Fetched::Unchanged),
+                _ => poll.get(document, known).await,
+            }
         };
-        let roles = get(Document::Roles, Engine::needs_roles, known.map(|it| it.roles)).await;
-        let tags = get(Document::Tags, Engine::needs_tags, known.map(|it| it.tags)).await;
+        let roles = get(Document::Roles, Engine::needs_roles, |versions| versions.roles).await;
+        let tags = get(Document::Tags, Engine::needs_tags, |versions| versions.tags).await;
         let news = [policies, roles.clone().unwrap_or_default(), tags.clone().unwrap_or_default()];
         let digest = match &current {
             Some((row, _)) if news.iter().all(Fetched::is_unchanged) => row.digest.clone(),
@@ -247,7 +264,7 @@ impl Service {
         for (result, is_needed) in [(roles, engine.needs_roles()), (tags, engine.needs_tags())] {
             result.map(drop).or_else(|error| if is_needed { Err(error) } else { Ok(()) })?;
         }
-        self.is_from_source = true;
+        self.versions_valid_until = if knows_versions { valid_until } else { now + VERSIONS_TTL };
         if row.is_some_and(|row| row.digest == digest && row.checked_ms.abs_diff(shared.now_ms()) > CHECKED_LAG_MS) {
             let is_hdfs = engine.kind() == Kind::Hdfs;
             propose(shared, RangerCommand::Activate { service: self.name.clone(), digest, chunks: 0, is_hdfs }).await?;

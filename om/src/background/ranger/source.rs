@@ -4,12 +4,13 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION};
-use http::{Request, StatusCode, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use ozone_common::env::{Disk, Env};
 use ozone_common::peer::read_password;
 use ozone_common::text::{decode, read_pem};
@@ -19,11 +20,14 @@ use ozone_http_client::{BodyLimit, Client};
 use ozone_ranger::DOCUMENT_MAX;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::RangerSource;
+use super::account::{Account, PAUSE};
+use super::{HOST, RangerSource};
 use crate::service::run_blocking;
 
 /// LIMIT: time for one download from one server.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// LIMIT: characters of Ranger Admin's explanation in an error.
+const EXPLANATION_MAX: usize = 300;
 
 /// A document of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +44,7 @@ pub(super) enum Fetched {
     #[default]
     Unchanged,
     New(Bytes),
-    /// The settings name no file for it.
+    /// The settings name no file for it, or Ranger Admin has no version of it.
     Absent,
 }
 
@@ -72,39 +76,22 @@ fn read_file(path: &Path) -> Result<Bytes, Error> {
     }
 }
 
-/// Returns a client for `host`, and the value of the header `Authorization`. Blocks on the disk and on the KDC.
-fn log_in(source: &RangerSource, host: &str, disk: &dyn Disk) -> Result<(Client, Option<String>), Error> {
+/// Returns a client for `host`, and with a keytab the value of the header `Authorization`. Blocks on the disk and on the
+/// KDC.
+fn prepare_client(source: &RangerSource, host: &str, disk: &dyn Disk) -> Result<(Client, Option<String>), Error> {
     let mut client = Client::new(TIMEOUT, BodyLimit::Reject(DOCUMENT_MAX));
     if let Some(path) = &source.ca_file {
         client = client.with_extra_ca(&read_pem(disk, "ca_file", path, decode)?).map_err(failed)?;
     }
-    let authorization = match (&source.password_file, &source.keytab) {
-        (Some(path), _) => {
-            Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", source.user, read_password(path)?))))
-        }
-        (None, Some(path)) => {
-            let credentials = ClientCredentials::Keytab { path: path.clone(), principal: source.user.clone() };
-            let (_, token) =
-                Initiator::start(Mechanism::Spnego, &format!("HTTP@{host}"), &credentials).map_err(failed)?;
-            Some(format!("Negotiate {}", BASE64_STANDARD.encode(token)))
-        }
-        (None, None) => None,
-    };
-    Ok((client, authorization))
+    let Some(path) = &source.keytab else { return Ok((client, None)) };
+    let credentials = ClientCredentials::Keytab { path: path.clone(), principal: source.user.clone() };
+    let (_, token) = Initiator::start(Mechanism::Spnego, &format!("HTTP@{host}"), &credentials).map_err(failed)?;
+    Ok((client, Some(format!("Negotiate {}", BASE64_STANDARD.encode(token)))))
 }
 
-async fn download(source: &RangerSource, url: String, env: &Env) -> Result<Fetched, Error> {
-    let url: Uri = url.parse().map_err(failed)?;
-    let (source, host, disk) = (source.clone(), url.host().unwrap_or_default().to_owned(), env.disk.clone());
-    let (client, authorization) = run_blocking(move || log_in(&source, &host, &*disk)).await??;
-    let mut request = Request::get(url).header(ACCEPT, "application/json");
-    if let Some(value) = authorization {
-        request = request.header(AUTHORIZATION, value);
-    }
-    let response = client.send(request.body(Bytes::new()).map_err(failed)?).await.map_err(failed)?;
+/// Describes a response that has no document, with Ranger Admin's own explanation.
+fn describe_failure(response: &Response<Bytes>) -> String {
     let advice = match response.status() {
-        StatusCode::OK => return Ok(Fetched::New(response.into_body())),
-        StatusCode::NOT_MODIFIED => return Ok(Fetched::Unchanged),
         StatusCode::UNAUTHORIZED => "; check the user and the password or keytab",
         StatusCode::FORBIDDEN => {
             "; add the user to `policy.download.auth.users` and `tag.download.auth.users` in Ranger"
@@ -112,43 +99,119 @@ async fn download(source: &RangerSource, url: String, env: &Env) -> Result<Fetch
         StatusCode::NOT_FOUND => "; check the service's name",
         _ => "",
     };
-    Err(failed(format_args!("status {}{advice}", response.status())))
+    #[derive(serde::Deserialize)]
+    struct Failure {
+        #[serde(rename = "msgDesc")]
+        description: String,
+    }
+    // A proxy's error page is not JSON.
+    let explanation = serde_json::from_slice(response.body()).map_or_else(
+        |_| String::new(),
+        |Failure { description }| format!(" ({:.EXPLANATION_MAX$})", description.replace(char::is_control, " ")),
+    );
+    format!("status {}{explanation}{advice}", response.status())
 }
 
-/// Gets a document, unless the source still has the version `known`. With -1, none is known.
-pub(super) async fn get(
-    (service, source): (&str, &RangerSource),
-    document: Document,
-    known: i64,
-    env: &Env,
-) -> Result<Fetched, Error> {
-    let secure = if source.user.is_empty() { "" } else { "secure/" };
-    let name = utf8_percent_encode(service, NON_ALPHANUMERIC);
-    let (title, file, path) = match document {
-        Document::Policies => {
-            let query = format!("lastKnownVersion={known}&supportsPolicyDeltas=false");
-            ("policies", &source.file, format!("plugins/{secure}policies/download/{name}?{query}"))
+/// The source of a service during one poll.
+pub(super) struct Poll<'a> {
+    pub service: &'a str,
+    pub source: &'a RangerSource,
+    pub account: Arc<Account>,
+    /// The time at which the version in force was activated, or 0. Ranger Admin shows a plugin's new version only when
+    /// this changes.
+    pub activated_ms: u64,
+    pub env: &'a Env,
+}
+
+impl Poll<'_> {
+    /// Gets a document, unless the source still has the version `known`.
+    pub async fn get(&self, document: Document, known: Option<i64>) -> Result<Fetched, Error> {
+        let (title, file) = match document {
+            Document::Policies => ("policies", &self.source.file),
+            Document::Roles => ("roles", &self.source.roles_file),
+            Document::Tags => ("tags", &self.source.tags_file),
+        };
+        if self.source.file.is_none() {
+            let downloaded = self.download(document, known).await;
+            return downloaded.map_err(|error| error.context(format_args!("failed to download the {title}")));
         }
-        Document::Roles => {
-            ("roles", &source.roles_file, format!("roles/{secure}download/{name}?lastKnownRoleVersion={known}"))
-        }
-        Document::Tags => {
-            let query = format!("lastKnownVersion={known}&supportsTagDeltas=false");
-            ("tags", &source.tags_file, format!("tags/{secure}download/{name}?{query}"))
-        }
-    };
-    if source.file.is_some() {
         let Some(file) = file.clone() else { return Ok(Fetched::Absent) };
         let read = run_blocking(move || read_file(&file)).await?;
-        return read.map(Fetched::New).map_err(|error| error.context(format_args!("failed to read the {title}")));
+        read.map(Fetched::New).map_err(|error| error.context(format_args!("failed to read the {title}")))
     }
-    let mut failures = Vec::new();
-    for root in &source.urls {
-        let url = format!("{}/service/{path}&pluginId=o3%40om-{name}", root.trim_end_matches('/'));
-        match download(source, url, env).await {
-            Ok(body) => return Ok(body),
-            Err(error) => failures.push(format!("{root}: {}", error.message)),
+
+    /// Returns the part of a document's URL after the server's.
+    fn path(&self, document: Document, known: i64) -> String {
+        let secure = if self.source.user.is_empty() { "" } else { "secure/" };
+        let [name, host] = [self.service, HOST.as_str()].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
+        let path = match document {
+            Document::Policies => {
+                format!("plugins/{secure}policies/download/{name}?lastKnownVersion={known}&supportsPolicyDeltas=false")
+            }
+            Document::Roles => format!("roles/{secure}download/{name}?lastKnownRoleVersion={known}"),
+            Document::Tags => format!("tags/{secure}download/{name}?lastKnownVersion={known}&supportsTagDeltas=false"),
+        };
+        format!("/service/{path}&lastActivationTime={}&pluginId=o3%40{host}-{name}", self.activated_ms)
+    }
+
+    async fn download(&self, document: Document, known: Option<i64>) -> Result<Fetched, Error> {
+        let password = match self.source.password_file.clone() {
+            Some(path) => Some(run_blocking(move || read_password(&path)).await??),
+            None => None,
+        };
+        // Each poll starts with the policies. For the other documents, 401 can also mean a missing permission.
+        let on_trial = password.as_deref().filter(|_| document == Document::Policies);
+        let _permit = if on_trial.is_some() { self.account.wait_for_others().await } else { None };
+        let first = password.as_ref().map_or(Some(0), |it| self.account.first_server(it, self.env.clock.boot()));
+        let first = first.ok_or_else(|| self.refused_password())?;
+        let (urls, path) = (&self.source.urls, self.path(document, known.unwrap_or(-1)));
+        let mut failures = Vec::new();
+        for (server, root) in urls.iter().enumerate().cycle().skip(first).take(urls.len()) {
+            let response = match self.send(format!("{}{path}", root.trim_end_matches('/')), password.as_deref()).await {
+                Ok(response) => response,
+                Err(error) => {
+                    failures.push(format!("{root}: {}", error.message));
+                    continue;
+                }
+            };
+            match (response.status(), on_trial) {
+                (StatusCode::OK, _) => return Ok(Fetched::New(response.into_body())),
+                (StatusCode::NOT_MODIFIED, _) if known.is_some() => return Ok(Fetched::Unchanged),
+                (StatusCode::NOT_MODIFIED, _) if document != Document::Policies => return Ok(Fetched::Absent),
+                (StatusCode::UNAUTHORIZED, Some(password)) => {
+                    self.account.note_refusal(password, server, self.env.clock.boot());
+                    tracing::warn!(
+                        server = root,
+                        cause = describe_failure(&response),
+                        "Ranger Admin refused the login"
+                    );
+                    return Err(self.refused_password());
+                }
+                _ => failures.push(format!("{root}: {}", describe_failure(&response))),
+            }
         }
+        Err(failed(failures.join(", and ")))
     }
-    Err(failed(format_args!("failed to download the {title} from {}", failures.join(", and from "))))
+
+    fn refused_password(&self) -> Error {
+        failed(format_args!(
+            "Ranger Admin refused `{}` with status 401; check the user and the password, which is sent again only if it \
+             changes or after {} minutes",
+            self.source.user,
+            PAUSE.as_secs() / 60
+        ))
+    }
+
+    async fn send(&self, url: String, password: Option<&str>) -> Result<Response<Bytes>, Error> {
+        let url: Uri = url.parse().map_err(failed)?;
+        let (source, host) = (self.source.clone(), url.host().unwrap_or_default().to_owned());
+        let disk = self.env.disk.clone();
+        let (client, ticket) = run_blocking(move || prepare_client(&source, &host, &*disk)).await??;
+        let basic = |password| format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{password}", self.source.user)));
+        let mut request = Request::get(url).header(ACCEPT, "application/json");
+        if let Some(value) = ticket.or_else(|| password.map(basic)) {
+            request = request.header(AUTHORIZATION, value);
+        }
+        client.send(request.body(Bytes::new()).map_err(failed)?).await.map_err(failed)
+    }
 }
