@@ -145,7 +145,7 @@ async fn start_services(
     }
     listen(context, rpc, "HDFS", rpc::serve);
     listen(context, ofs, "ofs", rpc::serve_volumes);
-    listen(context, data, "HDFS data", data::serve);
+    listen(context, data, "HDFS data", rpc::datanode::serve);
     let shared = gateway.clone();
     let task = gateway.config.tasks.add("rack refresh", &gateway.env.clock);
     let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client(), task).await };

@@ -3,7 +3,6 @@
 //! A connection carries one operation at a time. A block read ends with the client's read status, and a block write
 //! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
 //! In a cluster with certificates, other gateways connect to the same port with mutual TLS (`peer.rs`).
-//! The port also takes the RPC connections that clients make to a DataNode (`rpc/datanode.rs`).
 
 mod block_write;
 pub(crate) mod due_streams;
@@ -47,7 +46,6 @@ use crate::block_token::BlockClaims;
 use crate::config::MESSAGE_TIMEOUT_MAX;
 use crate::hadoop::{BaseHeader, BlockOpResponse, PipelineAck};
 use crate::protection::Protection;
-use crate::rpc::datanode;
 use crate::sasl::level_names;
 use crate::sasl::stream::{ProtectedReader, ProtectedWriter};
 use crate::state::Gateway;
@@ -106,27 +104,28 @@ enum ConnectionAction {
     Close,
 }
 
-/// Serves one connection until the client closes it or the gateway shuts down.
+/// Waits for a connection's first byte, and leaves it unread. Returns `None` if none comes.
+pub(crate) async fn peek(stream: &TcpStream, shutdown: &CancellationToken) -> Option<u8> {
+    let mut first = [0];
+    let waiting = shutdown.run_until_cancelled(timeout(IDLE_TIMEOUT, stream.peek(&mut first)));
+    matches!(waiting.await, Some(Ok(Ok(1)))).then_some(first[0])
+}
+
+/// Serves one connection, which begins with the byte `first`, until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(
-    stream: TcpStream,
+    (stream, first): (TcpStream, u8),
     handle: ConnectionHandle,
     gateway: Arc<Gateway>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let _open = handle.open_request();
     let stall_timeout = gateway.config.stall_timeout.duration();
-    if let Some(tls) = &gateway.tls {
-        let mut first = [0];
-        let waiting = shutdown.run_until_cancelled(timeout(IDLE_TIMEOUT, stream.peek(&mut first)));
-        let Some(Ok(Ok(_))) = waiting.await else { return Ok(()) };
-        if first == [TLS_HANDSHAKE] {
-            let serving = async {
-                let (connection, operation) = peer::accept_tls(stream, handle, tls, stall_timeout).await?;
-                serve_peer(connection, &gateway, operation).await
-            };
-            // The future is boxed, so that the connections of clients do not pay for its state.
-            return shutdown.run_until_cancelled(Box::pin(serving)).await.unwrap_or(Ok(()));
-        }
+    if let Some(tls) = gateway.tls.as_ref().filter(|_| first == TLS_HANDSHAKE) {
+        let serving = async {
+            let (connection, operation) = peer::accept_tls(stream, handle, tls, stall_timeout).await?;
+            serve_peer(connection, &gateway, operation).await
+        };
+        // The future is boxed, so that the connections of clients do not pay for its state.
+        return shutdown.run_until_cancelled(Box::pin(serving)).await.unwrap_or(Ok(()));
     }
     let connection = Connection::new(stream, handle, stall_timeout)?;
     connection.pacing.clone().scope(Box::pin(serve_operations(connection, &gateway, &shutdown))).await
@@ -145,11 +144,6 @@ async fn serve_operations(
         if header == MAGIC[..3] && connection.protection.is_none() {
             accept_handshake(&mut connection, gateway).await?;
             continue;
-        }
-        if header == datanode::MAGIC && connection.protection.is_none() {
-            let responding = datanode::respond(&mut connection.read, &gateway.message_memory, connection.stall_timeout);
-            let Some(response) = Box::pin(responding).await else { return Ok(()) };
-            return connection.send(response).await;
         }
         let required = &gateway.config.data_transfer_protection;
         if connection.protection.is_none() && !required.is_empty() {

@@ -3,30 +3,54 @@
 //! A located block already has all flushed data of its file, and its token ends there. The visible length is therefore
 //! the one in the request. That reveals nothing, so the gateway declines SASL, and the client connects again without it.
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_client::memory::Memory;
+use ozone_rpc::connections::ConnectionHandle;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::frame::{self, FrameError};
 use super::header::{
     BAD_REQUEST, CONTEXT_CALL, NO_CALL, NO_SUCH_METHOD, UNAUTHORIZED, VERSION, error_response, fatal_response,
     success_header,
 };
+use crate::data;
 use crate::hadoop::{GetReplicaVisibleLengthRequest, GetReplicaVisibleLengthResponse, RequestHeader, RpcRequestHeader};
 use crate::message::UNRESERVED_MAX;
+use crate::state::Gateway;
 
-/// The first bytes of a Hadoop RPC connection.
-pub(crate) const MAGIC: [u8; 3] = *b"hrp";
+/// Serves one connection to the data port, which is also the DataNode's RPC port.
+pub(crate) async fn serve(
+    mut stream: TcpStream,
+    handle: ConnectionHandle,
+    gateway: Arc<Gateway>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let _open = handle.open_request();
+    match data::peek(&stream, &shutdown).await {
+        Some(b'h') => {
+            let limit = gateway.config.message_timeout();
+            let responding = shutdown.run_until_cancelled(respond(&mut stream, &gateway.message_memory, limit));
+            let Some(Some(response)) = Box::pin(responding).await else { return Ok(()) };
+            stream.write_all(&response).await
+        }
+        Some(first) => data::serve((stream, first), handle, gateway, shutdown).await,
+        None => Ok(()),
+    }
+}
 
-/// Reads a connection after [`MAGIC`], and returns its only response, or `None` if the client has left or stalled.
-pub(crate) async fn respond(stream: &mut (impl AsyncRead + Unpin), memory: &Memory, limit: Duration) -> Option<Bytes> {
-    let mut rest = [0; 4];
-    timeout(limit, stream.read_exact(&mut rest)).await.ok()?.ok()?;
-    if !matches!(rest, [b'c', VERSION, _, 0]) {
+/// Reads an RPC connection, and returns its only response, or `None` if the client has left or stalled.
+async fn respond(stream: &mut (impl AsyncRead + Unpin), memory: &Memory, limit: Duration) -> Option<Bytes> {
+    let mut header = [0; 7];
+    timeout(limit, stream.read_exact(&mut header)).await.ok()?.ok()?;
+    if !matches!(header, [b'h', b'r', b'p', b'c', VERSION, _, 0]) {
         let text = format!("a DataNode's port takes only version {VERSION} of Hadoop RPC, without SASL");
         return Some(fatal_response(NO_CALL, UNAUTHORIZED, "java.io.IOException", text));
     }
@@ -87,7 +111,7 @@ mod tests {
             GetReplicaVisibleLengthRequest { block: ExtendedBlock { num_bytes: Some(7), ..Default::default() } };
         let call = [method.encode_length_delimited_to_vec(), request.encode_length_delimited_to_vec()].concat();
         let frames = [frame::encode(&header(CONTEXT_CALL), &[0]), frame::encode(&header(1), &call)];
-        [&[b'c', VERSION, 0, auth][..], &frames.concat()].concat()
+        [&b"hrpc"[..], &[VERSION, 0, auth], &frames.concat()].concat()
     }
 
     #[tokio::test]
@@ -101,6 +125,6 @@ mod tests {
         }
         assert_eq!(send(&connection(0, "shutdownDatanode")).await.unwrap().0, Status::Error);
         assert_eq!(send(&connection(SASL, "getReplicaVisibleLength")).await.unwrap().0, Status::Fatal);
-        assert_eq!(send(&[b'c', VERSION, 0, 0, 0, 0x10, 0, 0]).await.unwrap().0, Status::Fatal);
+        assert_eq!(send(&[&whole[..7], &[0, 0x10, 0, 0]].concat()).await.unwrap().0, Status::Fatal);
     }
 }
