@@ -34,15 +34,15 @@ pub enum Command {
         /// Name of the user
         user: String,
     },
-    /// End a user's suspension
+    /// End a user's suspension, or let a deleted user's name be used again
     Resume {
         /// Name of the user
         user: String,
     },
     /// Remove a user's credentials, policies and groups, also in tenants
     ///
-    /// The user's buckets and any suspension remain. A user with a Kerberos account can still log in unless she is
-    /// suspended, and one with an admin's certificate until it is revoked.
+    /// The user's buckets remain, so the name is refused until `ozone s3 user resume`. An admin's certificate keeps its
+    /// powers until `ozone admin cert revoke`.
     Delete {
         /// Name of the user
         user: String,

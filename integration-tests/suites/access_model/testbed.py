@@ -275,7 +275,8 @@ class Testbed:
         # A suspension or deletion also covers the same name in every tenant.
         ended = [user, user.member] if user.member and how in ("suspend", "delete") else [user]
         for other in ended:
-            other.has_key, other.has_token = how == "cancel tokens", how == "revoke key"
+            # The token has come from the key.
+            other.has_key, other.has_token = how == "cancel tokens", False
             other.is_suspended, other.is_revoked = how.startswith("suspend"), how == "revoke from tenant"
         return ended
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use ozone_common::id::BucketId;
-use ozone_common::{Error, RetryClass};
+use ozone_common::{Error, ErrorCode, RetryClass};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{LEADER_POLL_MS, Step, Wakers, buckets_left, task};
 use crate::core::command::{Command, RestoreCommand};
+use crate::core::identity::{origin, user_state};
 use crate::core::restore::{plan, record};
 use crate::log::Log;
 use crate::service::AccessService;
@@ -81,13 +82,15 @@ pub(crate) async fn step<L: Log>(service: &AccessService<L>, progress: &mut Prog
     Ok(Step::Again)
 }
 
-/// A restore outlasts a change of the leader or a full disk, but not the loss of its user's permissions.
+/// A restore outlasts a change of the leader or a full disk, but not the loss of its user's key or permissions.
 fn is_lasting(error: &Error) -> bool {
     error.retry == RetryClass::Never
 }
 
 async fn advance<L: Log>(service: &AccessService<L>, restore: (BucketId, u64), row: &RestoreRow) -> Result<(), Error> {
     let shared = &service.shared;
+    origin::require_current(&shared.log.view(), row.origin.as_ref(), ErrorCode::PermissionDenied, "the restore")?;
+    user_state::require_active(&shared.log.view(), &row.author.user, shared.now_ms())?;
     let user = service.restore_rights(&row.author, row.always_checks_acls).await?;
     let settings = shared.config.settings();
     let steps = shared.read_blocking(move |view| plan::next_steps(view, &settings, restore, user)).await?;

@@ -103,6 +103,16 @@ pub(crate) const fn records_moves(layout: u32) -> bool {
     layout >= 5
 }
 
+/// Returns whether tokens and restores record their `OriginRow` at this layout version.
+pub(crate) const fn records_origins(layout: u32) -> bool {
+    layout >= 5
+}
+
+/// Returns whether a deleted user's name is told from a suspended user at this layout version.
+pub(crate) const fn records_deleted_names(layout: u32) -> bool {
+    layout >= 5
+}
+
 /// Returns whether a `chmod` records `AttributesRow::has_chosen_default_mode` at this layout version.
 pub(crate) const fn records_chosen_modes(layout: u32) -> bool {
     layout >= 5

@@ -19,7 +19,7 @@ use crate::core::describe_secret;
 use crate::core::identity::{delegation, key_times, user_state};
 use crate::log::Log;
 use crate::tables;
-use crate::tables::secret::SecretRow;
+use crate::tables::secret::{OriginRow, SecretRow};
 
 fn refusal(message: impl Into<String>) -> Error {
     Error::new(ErrorCode::Unauthenticated, message.into())
@@ -36,6 +36,7 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
         name,
         method,
         access_key: String::new(),
+        key_created_ms: 0,
         session_key: String::new(),
         groups: Vec::new(),
         policy: String::new(),
@@ -76,7 +77,8 @@ impl<L: Log> AccessService<L> {
             return Err(refusal(format!("the secret of access key `{access_key}` is wrong or was replaced")));
         }
         let expires_ms = self.admit_key(&name, access_key, &row)?;
-        Ok(VerifiedUser { access_key: access_key.to_owned(), expires_ms, ..user(name, proof.method) })
+        let (access_key, key_created_ms) = (access_key.to_owned(), row.created_ms);
+        Ok(VerifiedUser { access_key, key_created_ms, expires_ms, ..user(name, proof.method) })
     }
 
     /// Checks that an access key with a verified secret may be used, notes the use, and returns when the key expires.
@@ -103,20 +105,21 @@ impl<L: Log> AccessService<L> {
         if self.shared.now_ms() >= claims.expires_ms {
             return Err(refusal(format!("session `{access_key}` expired at {}", Utc::from_ms(claims.expires_ms))));
         }
-        let (name, key_expires_ms) = if claims.federated_user.is_empty() {
+        let (name, key_created_ms, key_expires_ms) = if claims.federated_user.is_empty() {
             let parent = self.find_secret(&claims.access_key)?;
             let parent = parent.filter(|(name, secret, _)| key.is_parent_unchanged(&claims, name, secret.as_bytes()));
             let revoked = || refusal(format!("the key that created session `{access_key}` was revoked or replaced"));
             let (name, _, row) = parent.ok_or_else(revoked)?;
             let expires_ms = self.admit_key(&name, &claims.access_key, &row)?;
-            (name, expires_ms)
+            (name, row.created_ms, expires_ms)
         } else {
             self.shared.accounts.check_login_name(&claims.federated_user)?;
             self.require_active(&claims.federated_user)?;
-            (claims.federated_user, u64::MAX)
+            (claims.federated_user, 0, u64::MAX)
         };
         Ok(VerifiedUser {
             access_key: claims.access_key,
+            key_created_ms,
             session_key: access_key,
             groups: claims.groups,
             policy: claims.policy,
@@ -134,7 +137,10 @@ impl<L: Log> AccessService<L> {
         }
         self.require_active(&token.owner)?;
         let real_user = Identifier::real_user(&proof.id)?;
+        let OriginRow { access_key, created_ms: key_created_ms } = row.origin.unwrap_or_default();
         Ok(VerifiedUser {
+            access_key,
+            key_created_ms,
             real_user,
             is_login: row.is_login,
             expires_ms: row.expires_ms,

@@ -26,6 +26,7 @@ pub(super) fn verified(name: &str, method: UserMethod, groups: &[&str], policy: 
         name: name.into(),
         method,
         access_key: String::new(),
+        key_created_ms: 0,
         groups: groups.iter().map(|group| (*group).to_owned()).collect(),
         policy: policy.into(),
         real_user: String::new(),

@@ -53,6 +53,8 @@ mod multipart;
 #[cfg(test)]
 mod notification_test;
 #[cfg(test)]
+mod origin_test;
+#[cfg(test)]
 mod other_names_test;
 mod parts;
 #[cfg(test)]

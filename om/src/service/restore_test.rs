@@ -135,6 +135,25 @@ async fn a_user_restores_only_her_own_prefix_and_only_while_she_may() {
 }
 
 #[tokio::test]
+async fn a_restore_ends_with_its_key_and_with_a_suspension_also_of_an_admin() {
+    for (user, is_revoked) in [("alice", true), ("alice", false), ("admin", true), ("admin", false)] {
+        let lake = Lake(super::service_test::setup(1000, |config| config.admins = vec!["root".into(), "admin".into()]));
+        lake.create(self::lake(), None).await;
+        lake.expect("alice", [put("a"), snapshot(), remove("a", false)].map(|op| (op, true))).await;
+        let peer = lake.0.connect(&lake.0.new_key(user, "first-secret").await).await.unwrap();
+        let Ok(Reply::Restore(started)) = lake.0.call_from(&peer, start("", "")).await else { panic!("no status") };
+        if is_revoked {
+            let revoke = om::RevokeSecret { user: user.into(), ..Default::default() };
+            lake.run("root", Op::RevokeSecret(revoke)).await.unwrap();
+        } else {
+            lake.change_user(user, om::UserChange::SuspendUser).await;
+        }
+        assert_eq!(lake.finish_restore("root", started.id).await.unwrap().state(), RestoreState::Failed);
+        assert!(!lake.has_key("a").await);
+    }
+}
+
+#[tokio::test]
 async fn modes_hide_and_protect_files_from_a_restore() {
     let lake = Lake::new(false).await;
     lake.enforce_modes(Some(0o777)).await;

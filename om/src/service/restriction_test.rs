@@ -36,7 +36,10 @@ async fn a_user_stays_restricted_until_an_admin_says_otherwise() {
             match loss {
                 "detach" => lake.change_identity(holder, is_group, DetachPolicy, "reader").await,
                 "leave" => lake.change_identity(GROUP, true, RemoveUser, "bob").await,
-                _ => lake.change_user("bob", om::UserChange::DeleteUser).await,
+                _ => {
+                    lake.change_user("bob", om::UserChange::DeleteUser).await;
+                    lake.change_user("bob", om::UserChange::ResumeUser).await;
+                }
             }
             lake.expect("bob", [(get("data/b"), false), (get("open/a"), true), (create("s3v", "first"), false)]).await;
             let restricted = if loss == "detach" { holder } else { "bob" };

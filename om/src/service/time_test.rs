@@ -8,10 +8,9 @@ use parking_lot::Mutex;
 use super::service_test::{ServiceFixture, address, setup};
 use crate::background::{Step, grant_expiry, housekeeping, key_purge};
 use crate::core::command::{Command, PinChange};
-use crate::core::identity::user_state::UserChange;
 use crate::core::maintenance::time_repair::{Lifetimes, TABLES, plan};
 use crate::log::Log;
-use crate::tables::{hold, identity, secret, upload};
+use crate::tables::{hold, secret, upload};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -51,22 +50,18 @@ async fn repair_moves_future_deadlines_back_and_keeps_their_delay() {
     for command in [
         Command::CreateAccessKey { user, access_key, new_secret: "secret".into(), expires_ms },
         Command::RecordKeyUses { uses: vec![("K".into(), setup.om.shared.now_ms())] },
-        Command::ChangeUser { user: "ann".into(), change: UserChange::Suspend },
-        Command::ChangeUser { user: "oidc:eve".into(), change: UserChange::Delete { is_federated: true } },
     ] {
         setup.om.shared.log.propose_internal(command).await.unwrap();
     }
-    assert_eq!(repair(&setup).await, [0; 10], "nothing is in the future yet");
+    assert_eq!(repair(&setup).await, [0; 9], "nothing is in the future yet");
 
     setup.clock.jump_to(now_ms);
-    assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0, 1, 1, 1]);
-    assert_eq!(repair(&setup).await, [0; 10]);
+    assert_eq!(repair(&setup).await, [0, 0, 1, 1, 0, 1, 0, 1, 1]);
+    assert_eq!(repair(&setup).await, [0; 9]);
     let pin = hold::get(&setup.om.shared.log.view(), "backup/b").unwrap().unwrap();
     assert_eq!((pin.created_ms, pin.expires_ms), (now_ms, now_ms + DAY_MS));
     let key = secret::get(&setup.om.shared.log.view(), "K").unwrap().unwrap();
     assert_eq!((key.created_ms, key.last_used_ms, key.expires_ms), (now_ms, now_ms, expires_ms));
-    let row = |user| identity::get(&setup.om.shared.log.view(), identity::IdentityKind::User, user).unwrap();
-    assert_eq!(["ann", "oidc:eve"].map(|user| row(user).suspended_until_ms), [u64::MAX, now_ms + 37 * DAY_MS / 24]);
     let (store, config) = (setup.om.shared.log.store(), &setup.om.shared.config);
     let freed_ms = now_ms + config.read_token_ttl.as_millis();
     assert_eq!(key_purge::plan(&*store, freed_ms - 1).unwrap().blocks, 0);

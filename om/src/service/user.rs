@@ -60,7 +60,7 @@ impl<L: Log> UserService<L> {
         let change = match om::UserChange::try_from(request.change) {
             Ok(om::UserChange::SuspendUser) => UserChange::Suspend,
             Ok(om::UserChange::ResumeUser) => UserChange::Resume,
-            Ok(om::UserChange::DeleteUser) => UserChange::Delete { is_federated: is_federated_name(&user) },
+            Ok(om::UserChange::DeleteUser) => UserChange::Delete,
             _ => return Err(Error::invalid(format!("unknown user change {}", request.change))),
         };
         if change == UserChange::Suspend && user == context.identity.real_user {

@@ -152,18 +152,18 @@ async fn one_command_deletes_a_user_in_all_tenants() {
 }
 
 #[tokio::test]
-async fn a_deletion_lifts_no_suspension_and_outlasts_federated_sessions() {
+async fn a_deletion_lifts_no_suspension_and_ends_federated_sessions() {
     let fixture = start();
     let session = fixture.new_session(None, SessionClaims { federated_user: "oidc:eve".into(), ..Default::default() });
     for op in [change("carol", SuspendUser), change("carol", DeleteUser), change("oidc:eve", DeleteUser)] {
         fixture.as_admin(op).await.unwrap();
     }
     fixture.assert_refused(&session, "is suspended").await;
-    fixture.clock.advance(12 * HOUR_MS - 1);
+    fixture.clock.advance(1000 * HOUR_MS);
+    for user in ["carol", "oidc:eve"] {
+        assert!(fixture.om.access.require_active(user).is_err() && fixture.users(user).await.is_empty(), "{user}");
+    }
     assert_eq!(fixture.lookup_error("oidc:eve").await, Some(PermissionDenied));
-    fixture.clock.advance(1);
-    assert_eq!((fixture.lookup_error("oidc:eve").await, fixture.users("oidc").await), (None, Vec::new()));
-    assert!(fixture.users("carol").await[0].is_suspended);
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ pub const TABLE: Table = Table("token");
 /// The index of tokens by expiry time.
 pub const EXPIRIES: Table = Table("token_expiry");
 
-/// A delegation token. The password is recoverable because DIGEST-MD5 needs it. Tags 1–5 in use.
+/// A delegation token. The password is recoverable because DIGEST-MD5 needs it. Tags 1–6 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TokenRow {
@@ -30,6 +30,9 @@ pub struct TokenRow {
     /// Whether the token stands for a Kerberos login.
     #[prost(bool, tag = "5")]
     pub is_login: bool,
+    /// The key with which the token ends. Absent before layout version 5.
+    #[prost(message, optional, tag = "6")]
+    pub origin: Option<super::secret::OriginRow>,
 }
 
 /// Returns the SHA-256 of a password. It does not reveal the password, which has 256 random bits.

@@ -39,7 +39,8 @@ pub struct IdentityRow {
     /// appoint admins.
     #[prost(uint32, tag = "4")]
     pub role: u32,
-    /// The time until which the user is suspended, in milliseconds since the Unix epoch. `u64::MAX` has no end.
+    /// The time until which the user is suspended, in milliseconds since the Unix epoch, or [`SUSPENDED`] or
+    /// [`DELETED`]. Only releases up to 0.3.0 write a time.
     #[prost(uint64, tag = "5")]
     pub suspended_until_ms: u64,
     /// Whether the user, or each member of the group, lacks the permissions of an account even without a policy.
@@ -47,7 +48,17 @@ pub struct IdentityRow {
     pub is_restricted: bool,
 }
 
+/// The suspension that an admin has ordered, which has no end.
+pub const SUSPENDED: u64 = u64::MAX;
+/// The suspension of a deleted user's name, which has no end either.
+pub const DELETED: u64 = u64::MAX - 1;
+
 impl IdentityRow {
+    /// Returns whether the user was deleted, and the name was not resumed since.
+    pub const fn is_deleted(&self) -> bool {
+        self.suspended_until_ms == DELETED
+    }
+
     /// Returns whether the row takes the permissions of an account from its user or its members.
     pub const fn restricts(&self) -> bool {
         self.is_restricted || !self.policies.is_empty()

@@ -37,6 +37,17 @@ pub struct SecretRow {
     pub last_used_ms: u64,
 }
 
+/// The access key with which a delegation token or a restore was requested. Tags 1–2 in use.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct OriginRow {
+    /// The access key. Empty if the user had another credential, such as a Kerberos ticket.
+    #[prost(string, tag = "1")]
+    pub access_key: String,
+    /// The key's [`SecretRow::created_ms`], which tells it from a later key or secret of the same name.
+    #[prost(uint64, tag = "2")]
+    pub created_ms: u64,
+}
+
 impl SecretRow {
     /// Returns the user who owns this row's key. A key with one user's name may be another user's additional key.
     pub fn owner<'a>(&'a self, access_key: &'a str) -> &'a str {

@@ -21,7 +21,7 @@ pub const PROGRESS: Table = Table("restore_progress");
 /// The table of the changes that they have skipped.
 pub const SKIPPED: Table = Table("restore_skipped");
 
-/// What a restore does, and for whom. Tags 1–10 in use.
+/// What a restore does, and for whom. Tags 1–11 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRow {
     /// The resolved paths.
@@ -54,6 +54,9 @@ pub struct RestoreRow {
     /// Whether the snapshot is [indexed](super::snapshot::SnapshotRow::is_indexed).
     #[prost(bool, tag = "10")]
     pub is_indexed: bool,
+    /// The key with which the restore ends. Absent before layout version 5.
+    #[prost(message, optional, tag = "11")]
+    pub origin: Option<super::secret::OriginRow>,
 }
 
 /// A pass of a restore over its paths.

@@ -79,6 +79,7 @@ rows! {
     schedule::Slot { period snapshot }
     snapshot_restore::RestoreRow {
         paths source snapshot directory directory_length author always_checks_acls new_owner started_ms is_indexed
+        origin
     }
     snapshot_restore::ProgressRow { state pass position steps planned done skipped ended_ms error snapshot user }
     snapshot_restore::Position { index stage; text name }
@@ -142,7 +143,8 @@ rows! {
     event::QueueRow { length volume bucket }
     event::DeliveryRow { event rule_id region bucket_owner }
     secret::SecretRow { created_ms user is_root expires_ms last_used_ms, secret secret_key encrypted }
-    delegation::TokenRow { expires_ms is_login, secret password encrypted digest }
+    secret::OriginRow { access_key created_ms }
+    delegation::TokenRow { expires_ms is_login origin, secret password encrypted digest }
     identity::IdentityRow { policies memberships access_keys role suspended_until_ms is_restricted }
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {

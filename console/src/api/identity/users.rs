@@ -173,8 +173,8 @@ async fn create_user(
 /// Delete a user
 ///
 /// Atomically revokes all access keys, sessions and tokens, and removes the user's policies, groups and tenant roles.
-/// This includes every `TENANT$USER` of that name. The user's buckets and any suspension remain. An admin cannot delete
-/// herself.
+/// This includes every `TENANT$USER` of that name. The user's buckets remain, so the name is refused until it is
+/// resumed. An admin cannot delete herself.
 #[utoipa::path(delete, path = "/user", tag = "identity", params(UserName), security(("admin" = [])),
     responses((status = 204, description = "The user has no credentials, groups or policies")))]
 async fn delete_user(state: State, admin: Admin, Query(query): Query<UserName>) -> Result<StatusCode, ApiError> {

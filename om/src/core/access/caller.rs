@@ -10,6 +10,7 @@ use ozone_common::{Error, ErrorCode};
 use super::TreeScan;
 use super::policy::Policies;
 use super::ranger::RangerCall;
+use crate::tables::secret::OriginRow;
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,6 +46,8 @@ pub struct Caller {
     pub direct: bool,
     /// Whether the user has authenticated with an access key that does not expire, directly or in the console.
     pub uses_access_key: bool,
+    /// The access key that the user's credential is, or was made with. Its time is 0 if a gateway has verified it.
+    pub key: OriginRow,
     /// Whether ACLs apply to this request even if `om.acl_enabled` is off.
     pub always_checks_acls: bool,
     /// Whether the request copies another site's changes.

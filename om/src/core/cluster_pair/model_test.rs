@@ -98,7 +98,7 @@ impl Cluster {
             8 => Command::CreateAccessKey { user, access_key: pick(&KEYS[4..]), new_secret: "s".into(), expires_ms: 0 },
             9 => Command::RevokeSecret { user, access_key: pick(&KEYS) },
             10 => {
-                let changes = [UserChange::Suspend, UserChange::Resume, UserChange::Delete { is_federated: false }];
+                let changes = [UserChange::Suspend, UserChange::Resume, UserChange::Delete];
                 Command::ChangeUser { user, change: changes[self.core.random_below(3)] }
             }
             11 => Command::CreateVolume { volume: acme, owner: plain, quota: Quota::default(), tenant: true },
@@ -271,7 +271,7 @@ fn a_deleted_user_keeps_no_key_of_the_replicas_own() {
     west.change(Change::Promote(Promote::default())).unwrap();
     east.run(extra("K1")).unwrap();
     east.change(Change::Demote(Demote::default())).unwrap();
-    west.run(Command::ChangeUser { user: "ann".into(), change: UserChange::Delete { is_federated: false } }).unwrap();
+    west.run(Command::ChangeUser { user: "ann".into(), change: UserChange::Delete }).unwrap();
     assert_eq!(west.share(&mut east), [""; 0]);
     assert_eq!(east.observe(), [""; 0]);
 }

@@ -1,14 +1,13 @@
 //! Access keys whose names and secrets an admin chooses, including the root credentials.
 
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_response::Op;
 
 use super::secret::{ACCESS_KEYS_MAX, remove};
 use super::stored_secret::NewSecret;
-use super::{policy, tenant};
-use crate::core::CoreError;
+use super::{deleted_name, policy, tenant};
 use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::encode;
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
@@ -35,12 +34,15 @@ pub(crate) struct Found {
 }
 
 /// Reads the state that `key` affects, and checks that the key can be stored.
-pub(crate) fn inspect(view: &dyn Read, key: &DeclaredKey) -> Result<Found, CoreError> {
+pub(crate) fn inspect(view: &NamespaceView<'_>, key: &DeclaredKey) -> Result<Found, CoreError> {
     let DeclaredKey { user, access_key, is_root } = key;
     let conflict = |reason: String| -> CoreError {
         Error::new(ErrorCode::SecretAlreadyExists, format!("access key `{access_key}` {reason}")).into()
     };
     tenant::require_assigned(view, user)?;
+    if !is_root {
+        deleted_name::require_free(view, user, true)?;
+    }
     let row = secret::get(view, access_key)?;
     let owner = row.as_ref().map(|row| row.owner(access_key).to_owned());
     let previous_user = owner.filter(|owner| owner != user);
@@ -78,6 +80,10 @@ pub(crate) fn put(tx: &mut Tx<'_>, key: &DeclaredKey, secret_key: NewSecret) -> 
     let mut owner = identity::get(tx.view, IdentityKind::User, &key.user)?;
     owner.access_keys.retain(|other| !replaced.contains(other));
     add_to(&mut owner.access_keys, key)?;
+    // Only a root credential gets here for a deleted user, and it is the way back in.
+    if owner.is_deleted() {
+        owner.suspended_until_ms = 0;
+    }
     if let Some(previous) = previous_user {
         let mut row = identity::get(tx.view, IdentityKind::User, &previous)?;
         row.access_keys.retain(|other| *other != key.access_key);

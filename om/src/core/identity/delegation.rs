@@ -1,6 +1,7 @@
 //! Delegation tokens, with the same rules as in HDFS.
 //!
-//! A token is valid while its row exists and has not expired. Issuing a token also removes some expired tokens, so the
+//! A token is valid while its row exists and has not expired, and its [`origin`] is unchanged.
+//! Issuing a token also removes some expired tokens, so the
 //! tables need no background cleanup.
 
 use std::ops::Bound;
@@ -11,6 +12,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::origin;
 use super::stored_secret::NewSecret;
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
@@ -58,7 +60,9 @@ pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreErr
         }
         TokenChange::Renew(request) => renew(tx, request),
         TokenChange::Cancel(request) => cancel(tx, &request),
-        TokenChange::CancelAll(owner) => cancel_tokens(tx, &owner, |tx| tx.is_full()).map(Op::TokensCancelled),
+        TokenChange::CancelAll(owner) => {
+            cancel_tokens(tx, &owner, |_| true, |tx| tx.is_full()).map(Op::TokensCancelled)
+        }
     }
 }
 
@@ -89,7 +93,7 @@ fn issue(
     let digest = rows::password_digest(&password.plain);
     let (password, encrypted) = password.into_fields();
     let digest = if encrypted.is_empty() { Bytes::new() } else { digest };
-    let row = TokenRow { password, encrypted, digest, is_login, expires_ms: 0 };
+    let row = TokenRow { password, encrypted, digest, is_login, expires_ms: 0, origin: origin::of_caller(tx)? };
     Ok(begin_interval(tx, &token, token.encode_with_real_user(real_user), row))
 }
 
@@ -133,10 +137,11 @@ fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
     Ok(empty_response())
 }
 
-/// Cancels the tokens of `owner`, until none is left or `should_stop`.
+/// Cancels the tokens of `owner` that `selects` accepts, until none is left or `should_stop`.
 pub(super) fn cancel_tokens(
     tx: &mut Tx<'_>,
     owner: &str,
+    selects: impl Fn(&TokenRow) -> bool,
     should_stop: impl Fn(&Tx<'_>) -> bool,
 ) -> Result<om::TokensCancelled, CoreError> {
     let view = tx.view;
@@ -147,8 +152,11 @@ pub(super) fn cancel_tokens(
             break;
         }
         let (identifier, value) = row?;
-        rows::delete(&mut tx.batch, &identifier, decode::<TokenRow>(rows::TABLE, value)?.expires_ms);
-        cancelled.count += 1;
+        let row: TokenRow = decode(rows::TABLE, value)?;
+        if selects(&row) {
+            rows::delete(&mut tx.batch, &identifier, row.expires_ms);
+            cancelled.count += 1;
+        }
     }
     // The command may also have cancelled the tokens of other owners, which the view does not show.
     let deleted = tx.batch.ops.iter().filter(|op| op.table() == rows::TABLE).count() as u64;
@@ -161,7 +169,10 @@ pub(super) fn cancel_tokens(
 pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(Identifier, TokenRow), CoreError> {
     let token = Identifier::decode(identifier)?;
     match rows::get(view, identifier)? {
-        Some(row) if now_ms < row.expires_ms => Ok((token, row)),
+        Some(row) if now_ms < row.expires_ms => {
+            origin::require_current(view, row.origin.as_ref(), ErrorCode::InvalidToken, &token)?;
+            Ok((token, row))
+        }
         _ => Err(Error::new(ErrorCode::InvalidToken, format!("{token} is expired, cancelled or unknown")).into()),
     }
 }

@@ -262,7 +262,7 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListIdentities) -> Result<om::
     for entry in scan_from(view, identity::TABLE, &kind.key(&request.prefix), after)? {
         let (key, value) = entry?;
         let row: IdentityRow = decode(identity::TABLE, value)?;
-        if row.is_remnant() && row.suspended_until_ms == 0 {
+        if row.is_remnant() && (row.suspended_until_ms == 0 || row.is_deleted()) {
             continue;
         }
         if page.identities.len() == limit {

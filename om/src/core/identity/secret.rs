@@ -4,9 +4,10 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::stored_secret::NewSecret;
-use super::{key_times, policy, tenant};
+use super::{delegation, deleted_name, key_times, policy, tenant};
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, cluster_pair};
+use crate::tables::delegation::TokenRow;
 use crate::tables::encode;
 use crate::tables::identity::{self as rows, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
@@ -24,6 +25,7 @@ pub(super) fn key_not_found(user: &str, access_key: &str) -> Error {
 
 fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret, expires_ms: u64) -> Result<Op, CoreError> {
     cluster_pair::require_own_keys(tx.view, user)?;
+    deleted_name::require_free(tx.view, user, tx.caller.admin)?;
     let user = if user == access_key { String::new() } else { user.to_owned() };
     let (secret_key, encrypted) = secret_key.into_fields();
     let row =
@@ -88,7 +90,8 @@ pub(crate) fn create_access_key(
     put(tx, access_key, user, secret_key, expires_ms)
 }
 
-/// Revokes one of a user's access keys, or all of them if `access_key` is empty.
+/// Revokes one of a user's access keys with its tokens. If `access_key` is empty, revokes all of them, and also the
+/// tokens of unknown origin.
 pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op, CoreError> {
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     let (mut revoked, remaining): (Vec<_>, Vec<_>) =
@@ -100,6 +103,9 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
         return Err(if access_key.is_empty() { secret_not_found(user) } else { key_not_found(user, access_key) }.into());
     }
     remove(tx, &revoked);
+    let ends =
+        |token: &TokenRow| token.origin.as_ref().map_or(access_key.is_empty(), |it| revoked.contains(&it.access_key));
+    delegation::cancel_tokens(tx, user, ends, |_| false)?;
     row.access_keys = remaining;
     policy::put_identity(tx, IdentityKind::User, user, &row);
     Ok(empty_response())

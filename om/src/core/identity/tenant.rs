@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{TenantRole, om_response::Op};
 
-use super::{credentials, policy, secret};
+use super::{credentials, deleted_name, policy, secret};
 use crate::core::command::{Caller, NewSecret, TenantChange};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
@@ -88,8 +88,7 @@ pub(crate) fn role(view: &dyn Read, caller: &Caller, tenant: &str) -> ozone_kvst
         user if user.is_empty() || user.contains('$') => return Ok(0),
         user => rows::get(view, IdentityKind::User, &format!("{tenant}${user}"))?,
     };
-    // A suspension that has an end only outlasts the sessions of a deleted user, under both names.
-    Ok(if row.suspended_until_ms == u64::MAX { 0 } else { row.role })
+    Ok(if row.suspended_until_ms == rows::SUSPENDED { 0 } else { row.role })
 }
 
 /// Returns whether the caller is an admin of the tenant. Admins can assign and list the tenant's users.
@@ -130,6 +129,7 @@ pub(crate) fn change(
         )
         .into()),
         TenantChange::Assign => {
+            deleted_name::require_free(tx.view, user, tx.caller.admin)?;
             // The credentials of an earlier user of the same name must not admit their holder to the tenant.
             let row = credentials::end_all(tx, &access_key)?;
             policy::put_identity(tx, IdentityKind::User, &access_key, &IdentityRow { role: USER, ..row });

@@ -59,8 +59,7 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
     for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
         let (key, value) = entry?;
         let row: IdentityRow = decode(identity::TABLE, value)?;
-        // A deleted user's row can remain with nothing but a restriction, or a suspension that has ended.
-        if now_ms < row.suspended_until_ms || !row.is_remnant() {
+        if now_ms < row.suspended_until_ms && !row.is_deleted() || !row.is_remnant() {
             names.insert(identity::name(&key)?);
             count += 1;
         }

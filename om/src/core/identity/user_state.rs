@@ -5,17 +5,17 @@
 
 use std::ops::Bound;
 
-use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::om_response::Op;
 
-use super::{credentials, policy, user};
+use super::{credentials, origin, policy, user};
 use crate::core::CoreError;
 use crate::core::buckets::job;
 use crate::core::transaction::{Tx, empty_response};
+use crate::migrate::records_deleted_names;
 use crate::tables::decode;
-use crate::tables::identity::{self, IdentityKind, IdentityRow};
+use crate::tables::identity::{self, DELETED, IdentityKind, IdentityRow, SUSPENDED};
 use crate::tables::volume::{self, VolumeRow};
 
 /// A change to a user, and to every `TENANT$USER` of that name.
@@ -23,14 +23,10 @@ use crate::tables::volume::{self, VolumeRow};
 pub enum UserChange {
     /// Refuses all of the user's credentials and logins.
     Suspend,
-    /// Ends a suspension.
+    /// Ends a suspension, and frees the name of a deleted user.
     Resume,
-    /// Removes the user's credentials, policies, groups and tenant roles.
-    Delete {
-        /// Whether an identity provider authenticates the user. No key ends such a user's sessions, so the user is
-        /// suspended until they have all expired.
-        is_federated: bool,
-    },
+    /// Removes the user's credentials, policies, groups and tenant roles, and suspends the name.
+    Delete,
 }
 
 /// Returns the time until which the user with this row is suspended. A tenant's user is also suspended with the user
@@ -62,6 +58,7 @@ pub(crate) fn require_caller_keeps_access(tx: &Tx<'_>, expiring: &str) -> Result
     let caller = &tx.caller.user;
     let now_ms = tx.stamp.now_ms;
     require_active(tx.view, caller, now_ms)?;
+    origin::require_current(tx.view, Some(&tx.caller.key), ErrorCode::PermissionDenied, "the connection")?;
     let keys = user::describe(tx.view, caller.clone(), now_ms)?.access_keys;
     if tx.caller.uses_access_key && !keys.iter().any(|key| key.expires_ms == 0 && key.access_key != expiring) {
         let text = match expiring {
@@ -97,7 +94,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
     }
     let row = identity::get(tx.view, IdentityKind::User, user)?;
     let row = match change {
-        UserChange::Suspend => IdentityRow { suspended_until_ms: u64::MAX, ..row },
+        UserChange::Suspend if row.is_deleted() => row,
+        UserChange::Suspend => IdentityRow { suspended_until_ms: SUSPENDED, ..row },
         UserChange::Resume => {
             let row = IdentityRow { suspended_until_ms: 0, ..row };
             let is_inherited = tx.stamp.now_ms < suspended_until_ms(tx.view, user, &row)?;
@@ -108,18 +106,19 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
             }
             row
         }
-        UserChange::Delete { is_federated } => return delete(tx, &names, is_federated),
+        UserChange::Delete => return delete(tx, user, &names),
     };
     policy::put_identity(tx, IdentityKind::User, user, &row);
     Ok(empty_response())
 }
 
-fn delete(tx: &mut Tx<'_>, names: &[String], is_federated: bool) -> Result<Op, CoreError> {
+/// The suspension also refuses a user who needs no key, such as one with a Kerberos ticket or a federated session.
+fn delete(tx: &mut Tx<'_>, user: &str, names: &[String]) -> Result<Op, CoreError> {
     job::orphan(tx, names)?;
     for name in names {
         let mut row = credentials::end_all(tx, name)?;
-        if is_federated {
-            row.suspended_until_ms = row.suspended_until_ms.max(tx.stamp.now_ms + STS_SESSION_SECONDS.end() * 1000);
+        if name == user {
+            row.suspended_until_ms = if records_deleted_names(tx.stamp.layout) { DELETED } else { SUSPENDED };
         }
         policy::remove_user(tx, name, &row)?;
     }

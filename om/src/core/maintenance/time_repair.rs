@@ -1,9 +1,9 @@
 //! Resets timestamps that an incorrect clock left in the future.
 //!
 //! A timestamp is in the future if no command executed now could have written it. Until that time, its row would keep
-//! blocks from being freed, or keep a grant, lease, upload, token or pin alive, a deleted user suspended, or an access
-//! key's uses unrecorded. The dates and retention periods of objects are never changed. Neither is the expiry of an
-//! access key, which is a date that a client chose by its own clock.
+//! blocks from being freed, or keep a grant, lease, upload, token or pin alive, or an access key's uses unrecorded.
+//! The dates and retention periods of objects are never changed. Neither is the expiry of an access key, which is a date
+//! that a client chose by its own clock.
 
 use std::ops::Bound;
 
@@ -19,7 +19,6 @@ use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::grant::{self, GrantRow};
 use crate::tables::hold::{self, HoldRow};
-use crate::tables::identity::{self, IdentityRow};
 use crate::tables::open::{self, HolderRow};
 use crate::tables::secret::{self, SecretRow};
 use crate::tables::upload::{self, UploadRow};
@@ -32,11 +31,8 @@ const SCANNED_MAX: usize = 10_000;
 /// LIMIT: bytes of the rows that one command rewrites, apart from its last row.
 const REWRITTEN_BYTES_MAX: usize = 64 << 10;
 
-/// How long an STS session with a wrong expiry can last, until the SCM drops its key under the default settings.
-const SESSION_KEY_LIFETIME_MS: u64 = 37 * 3_600_000;
-
 /// The tables whose rows contain a deadline. The queues that feed `deleted` come before it.
-pub(crate) const TABLES: [Table; 10] = [
+pub(crate) const TABLES: [Table; 9] = [
     deleted::DIRECTORIES,
     deleted::PARTS,
     deleted::TABLE,
@@ -45,7 +41,6 @@ pub(crate) const TABLES: [Table; 10] = [
     upload::TABLE,
     delegation::TABLE,
     meta::TABLE,
-    identity::TABLE,
     secret::TABLE,
 ];
 
@@ -104,10 +99,6 @@ fn repaired(table: Table, key: &[u8], value: Bytes, now_ms: u64, lifetimes: Life
         upload::TABLE => clamp(table, value, now_ms, |row: &mut UploadRow| &mut row.initiated_ms),
         delegation::TABLE => clamp(table, value, now_ms + RENEW_INTERVAL_MS, |row: &mut TokenRow| &mut row.expires_ms),
         meta::TABLE if hold::is_key(key) => Ok(restart_pin(decode(table, value)?, now_ms)),
-        // An admin's suspension has no end.
-        identity::TABLE if decode::<IdentityRow>(table, value.clone())?.suspended_until_ms != u64::MAX => {
-            clamp(table, value, now_ms + SESSION_KEY_LIFETIME_MS, |row: &mut IdentityRow| &mut row.suspended_until_ms)
-        }
         secret::TABLE => Ok(redate_key(decode(table, value)?, now_ms)),
         _ => Ok(None),
     }

@@ -10,6 +10,7 @@ use ozone_proto::om::v1::{self as om, RestoreState, SnapshotOrigin, om_response:
 use super::Restore;
 use super::request::Request;
 use crate::core::command::{Address, Caller};
+use crate::core::identity::origin;
 use crate::core::queries::list::page_limit;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
@@ -86,7 +87,8 @@ pub(in crate::core) fn reader_of(view: &dyn Read, bucket: &BucketRow, sequence: 
 pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError> {
     let bucket = BucketRow { shares_blocks: true, ..tx.bucket(request.address())? };
     let (bucket_id, id) = (BucketId(bucket.id), tx.stamp.sequence);
-    let row = RestoreRow { started_ms: tx.stamp.now_ms, ..request.resolve(tx.view, tx.settings, &tx.caller)?.row };
+    let (started_ms, origin) = (tx.stamp.now_ms, origin::of_caller(tx)?);
+    let row = RestoreRow { started_ms, origin, ..request.resolve(tx.view, tx.settings, &tx.caller)?.row };
     make_room(tx, bucket_id)?;
     let undo_snapshot = snapshot::create_automatic(tx, bucket, PREFIX, SnapshotOrigin::Restore)?;
     let progress = ProgressRow {

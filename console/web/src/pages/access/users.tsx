@@ -104,13 +104,10 @@ function remove({ name, accessKeys, isAdmin }: User) {
       <>
         <p>
           This revokes {plural(accessKeys.length, "access key")} and all of the user's sessions and tokens, and removes
-          the user's groups and policies, also in tenants. It cannot be undone. The user's buckets remain, and would
-          belong to a new user of the same name.
+          the user's groups and policies, also in tenants. It cannot be undone. The user's buckets remain, so the name
+          is refused until an admin resumes it.
         </p>
-        <Notice tone="warning">
-          If the user has a Kerberos or OpenID Connect account, suspend her first, or she can log in again.
-          {isAdmin && " Also remove the name from om.admins and scm.admins."}
-        </Notice>
+        {isAdmin && <Notice tone="warning">Also remove the name from om.admins and scm.admins.</Notice>}
       </>
     ),
     submit: "Delete user",
