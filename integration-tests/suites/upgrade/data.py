@@ -1,5 +1,6 @@
 """The data that the tests write and check in each state of an upgrade."""
 
+import json
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 from copy import deepcopy
@@ -87,6 +88,11 @@ class Data:
         self._pyarrow.submit(use_table, host.address, self.keys, self.number).result()
         source = {name.replace("AWS", "SOURCE"): value for name, value in self.keys.items()}
         host.run(f"s3 import {endpoint}/{models.BUCKET} imported --endpoint {endpoint}", **self.keys, **source)
+        if self.number == 1:
+            # The changelog's step for a bucket that the import of 0.3.0 has created.
+            grant = {"Effect": "Allow", "Principal": {"AWS": "alice"}, "Resource": "arn:aws:s3:::imported/*"}
+            grant["Action"] = ["s3:ReplicateObject", "s3:ReplicateDelete"]
+            self.s3[host].put_bucket_policy(Bucket="imported", Policy=json.dumps({"Statement": [grant]}))
 
     def write_settings(self, host: PackagedHost, admin: PackagedHost) -> None:
         number = self.number
