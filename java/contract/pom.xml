@@ -49,7 +49,8 @@
     <dependency>
       <groupId>org.assertj</groupId>
       <artifactId>assertj-core</artifactId>
-      <version>3.27.7</version>
+      <!-- Hadoop's compiled tests call methods that later releases lack. -->
+      <version>3.12.2</version>
       <scope>test</scope>
     </dependency>
     <dependency>
