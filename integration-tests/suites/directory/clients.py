@@ -111,6 +111,25 @@ class Hdfs:
             self.client.set_permission(f"/.reserved/volumes/s3v/{bucket}/{key}", mode)
 
 
+class WebHdfs:
+    """WebHDFS on a cluster that trusts the user names of loopback."""
+
+    def __init__(self, cluster, user):
+        self.endpoint, self.user = cluster.environment["OZONE_WEBHDFS_ENDPOINT"], user
+
+    def _send(self, method, op, bucket, key, body=None):
+        query = urlencode({"op": op, "user.name": self.user} | ({"data": "true"} if body else {}))
+        response, text = send(self.endpoint, method, f"/webhdfs/v1/.reserved/volumes/s3v/{bucket}/{key}?{query}", body)
+        raise_for(response.status, text)
+        return text.encode()
+
+    def read(self, bucket, key):
+        return self._send("GET", "OPEN", bucket, key)
+
+    def write(self, bucket, key, data):
+        self._send("PUT", "CREATE", bucket, key, data)
+
+
 class Console:
     """A browser's session, which starts with a request to `route`."""
 

@@ -22,6 +22,21 @@ def test_session_policy_limits_what_ranger_allows(testbed, user):
     assert [can_read(client, "lake", key) for key in ("open/a", "sales/a")] == [True, False]
 
 
+def test_sts_refuses_a_role_instead_of_ignoring_it(testbed, user):
+    status, text = sts_request(testbed.cluster, user, PASSWORD, RoleArn="arn:aws:iam:::role/readonly")
+    assert status == 400 and "RoleArn is not supported" in text
+
+
+def test_deny_of_a_group_in_the_directory_refuses_the_login(testbed, ldap, user):
+    ldap.add_group("keyless", ldap.user_dn(user))
+    statement = {"Effect": "Deny", "Action": "sts:AssumeRoleWithLDAPIdentity", "Resource": "*"}
+    (file := testbed.directory / "keyless.json").write_text(json.dumps({"Statement": statement}))
+    testbed.ozone("s3", "policy", "create", "keyless", file)
+    testbed.ozone("s3", "policy", "attach", "keyless", "--group=keyless")
+    status, text = sts_request(testbed.cluster, user, PASSWORD)
+    assert status == 403 and "may not perform sts:AssumeRoleWithLDAPIdentity" in text
+
+
 def test_command_line_logs_in_under_the_name_in_the_directory(testbed, user):
     shell = testbed.shell()
     assert output(shell.log_in(user.upper(), PASSWORD)) == f"logged in as {user}\n"

@@ -10,7 +10,9 @@ from botocore.exceptions import ClientError
 from harness import s3
 from harness.logs import scratch_directory
 from harness.program import assert_failed, attempt, output, program
-from suites.directory.clients import S3, Console, Refused, send
+from harness.wait import wait_for
+from suites.directory.clients import S3, Console, Refused, WebHdfs, send
+from suites.directory.oidc_test import create_provider, log_in
 from suites.directory.testbed import DATA, can_read, secure_cluster
 
 ALLOW = {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}
@@ -22,7 +24,8 @@ def testbed():
     with scratch_directory() as directory:
         (keys := directory / "kms.keys").touch(0o600)
         keys.write_text(f"payroll 1 {base64.b64encode(secrets.token_bytes(32)).decode()}\n")
-        with secure_cluster(directory, [f"s3.kms=file:{keys}"]) as started:
+        settings = [f"s3.kms=file:{keys}", "fs.simple_auth_networks=127.0.0.0/8", *create_provider(directory)]
+        with secure_cluster(directory, settings) as started:
             yield started
 
 
@@ -56,11 +59,15 @@ def assume(testbed, keys, role, *statements):
     return s3.key_pair(issued["AccessKeyId"], issued["SecretAccessKey"]) | {"AWS_SESSION_TOKEN": issued["SessionToken"]}
 
 
+def encrypt(testbed, bucket):
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "payroll"}}
+    testbed.admin.client.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
+
+
 def encrypted_bucket(testbed, name):
     testbed.ozone("sh", "bucket", "create", "--layout=FSO", f"/s3v/{name}")
     testbed.admin.write(name, "plain", DATA)
-    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "payroll"}}
-    testbed.admin.client.put_bucket_encryption(Bucket=name, ServerSideEncryptionConfiguration={"Rules": [rule]})
+    encrypt(testbed, name)
     testbed.admin.write(name, "pay", DATA)
 
 
@@ -72,6 +79,15 @@ def can_write(client, bucket):
     return True
 
 
+def can_copy(gateway, bucket):
+    try:
+        gateway.client.copy_object(Bucket=bucket, Key=secrets.token_hex(8), CopySource=f"{bucket}/pay")
+    except ClientError as error:
+        assert "kms:" in str(error)
+        return False
+    return True
+
+
 def check_access(testbed, keys, bucket, reads, writes):
     """Checks the use of the SSE-KMS key over each protocol that takes these keys."""
     gateway, shell = S3(testbed.cluster, keys), testbed.shell(keys)
@@ -79,7 +95,8 @@ def check_access(testbed, keys, bucket, reads, writes):
     if "AWS_SESSION_TOKEN" not in keys:
         login = {"accessKey": keys["AWS_ACCESS_KEY_ID"], "secretKey": keys["AWS_SECRET_ACCESS_KEY"]}
         readers += [hdfs := shell.hdfs(), Console(testbed.cluster, "/session", **login)]
-        writers.append(hdfs)
+        readers.append(web := WebHdfs(testbed.cluster, keys["AWS_ACCESS_KEY_ID"]))
+        writers += [hdfs, web]
     for client in readers:
         assert [can_read(client, bucket, key) for key in ("plain", "pay")] == [True, reads], client
     for client in writers:
@@ -87,6 +104,10 @@ def check_access(testbed, keys, bucket, reads, writes):
     (shell.home / "file").write_bytes(DATA)
     put = shell.attempt("sh", "key", "put", f"/s3v/{bucket}/{secrets.token_hex(8)}", "file")
     assert (put.returncode == 0, "kms:GenerateDataKey" in put.stderr) == (writes, not writes), put.stderr
+    assert can_copy(gateway, bucket) == (reads and writes)
+    for command in ("sh key cp /s3v/{0} pay {1}", "fs -cp /s3v/{0}/pay /s3v/{0}/{1}"):
+        copy = shell.attempt(*command.format(bucket, secrets.token_hex(8)).split())
+        assert (copy.returncode == 0) == (reads and writes) == ("kms:" not in copy.stderr), copy.stderr
 
 
 @pytest.mark.parametrize(
@@ -106,6 +127,50 @@ def test_a_deny_of_a_key_applies_in_every_kind_of_policy(testbed, name, statemen
     shared = statement | {"Principal": {"AWS": f"{name}-free"}}
     testbed.admin.client.put_bucket_policy(Bucket=name, Policy=policy(shared))
     check_access(testbed, keys, name, reads, writes)
+
+
+def test_replication_and_access_logs_obey_their_authors_deny_of_a_key(testbed):
+    admin, environment = testbed.admin.client, testbed.cluster.environment
+    author = S3(testbed.cluster, user_with(testbed, "author", ALLOW, deny("kms:*", KEY))).client
+    for bucket in ("sent", "received", "logs"):
+        author.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=bucket != "logs")
+    encrypt(testbed, "logs")
+    logging = {"LoggingEnabled": {"TargetBucket": "logs", "TargetPrefix": ""}}
+    with pytest.raises(ClientError, match="kms:GenerateDataKey"):
+        author.put_bucket_logging(Bucket="sent", BucketLoggingStatus=logging)
+
+    remote = {name.replace("AWS", "REMOTE"): value for name, value in environment.items()}
+    command = [program(), "site", "remote", "set", "self", environment["OZONE_S3_ENDPOINT"], "--allow=/s3v"]
+    output(attempt(command, remote | environment))
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::received"}}
+    author.put_bucket_replication(Bucket="sent", ReplicationConfiguration={"Role": "self", "Rules": [rule]})
+    admin.put_object(Bucket="sent", Key="plain", Body=DATA)
+    admin.put_object(Bucket="sent", Key="pay", Body=DATA, ServerSideEncryption="aws:kms", SSEKMSKeyId="payroll")
+
+    def received():
+        return [it["Key"] for it in admin.list_objects_v2(Bucket="received").get("Contents", [])]
+
+    wait_for("the key fails", lambda: "kms:Decrypt" in testbed.attempt("site", "status", "sent", "--keys").stdout)
+    wait_for("the other key is sent", received, expected=["plain"])
+    output(create_policy(testbed, "author", ALLOW))
+    testbed.ozone("site", "resync", "sent")
+    wait_for("both keys are sent", received, expected=["pay", "plain"])
+
+
+def test_restores_and_conversions_keep_the_key_that_a_deny_names(testbed):
+    encrypted_bucket(testbed, "moved")
+    keys = user_with(testbed, "mover", ALLOW, deny("kms:*", KEY))
+    shell = testbed.shell(keys)
+    testbed.ozone("sh", "snapshot", "create", "/s3v/moved", "s")
+    testbed.admin.client.delete_bucket_encryption(Bucket="moved")
+    testbed.ozone("sh", "bucket", "update", "/s3v/moved", "--user=mover")
+    output(shell.attempt(*"sh snapshot restore /s3v/moved/pay --from s --to /s3v/moved/restored --yes".split()))
+    output(shell.attempt(*"sh bucket convert /s3v/moved -r ONE@SSD --copy-retained --wait --yes".split()))
+    assert "SSD" in testbed.ozone("sh", "key", "info", "/s3v/moved/pay")
+    for key in ("pay", "restored"):
+        assert testbed.admin.client.head_object(Bucket="moved", Key=key)["SSEKMSKeyId"].endswith("payroll")
+        assert can_read(testbed.admin, "moved", key)
+        assert not any(can_read(client, "moved", key) for client in (shell, S3(testbed.cluster, keys)))
 
 
 def test_the_deny_of_a_tenants_user_applies_to_her_plain_name_behind_a_link(testbed):
@@ -153,11 +218,39 @@ def test_a_role_limits_its_session_together_with_the_session_policy(testbed):
             assert "".join(key for key in "abc" if can_read(client, "roles", key)) == readable, (role, client)
         assert can_write(S3(testbed.cluster, keys), "roles") == writes, role
         assert (testbed.shell(keys).attempt("s3", "policy", "list").returncode == 0) == (role == "any")
-    with pytest.raises(ClientError, match="no policy is named `read-only`"):
-        assume(testbed, admin, "read-only")
     # A role gives nothing.
     testbed.admin.client.create_bucket(Bucket="closed")
     assert not can_write(S3(testbed.cluster, assume(testbed, testbed.access_key("ann"), "readwrite")), "closed")
+
+
+def test_a_misspelt_or_deleted_role_is_refused(testbed):
+    output(create_policy(testbed, "retired", ALLOW))
+    assume(testbed, keys := testbed.access_key("typist"), "retired")
+    testbed.ozone("s3", "policy", "delete", "retired")
+    for role in ("readonyl", "retired"):
+        for caller in (keys, testbed.cluster.environment):
+            with pytest.raises(ClientError, match=f"no policy is named `{role}`"):
+                assume(testbed, caller, role)
+
+
+def test_a_role_limits_the_login_with_a_token(testbed):
+    testbed.create_bucket("federated", "a")
+    output(create_policy(testbed, "staff", ALLOW))
+    output(create_policy(testbed, "guests", deny("sts:AssumeRoleWithWebIdentity", "arn:aws:iam:::role/any")))
+    for group in ("staff", "guests"):
+        testbed.ozone("s3", "policy", "attach", group, "--group", group)
+    # `ozone login` of release 0.3.0 sends the role `login`.
+    for role, reads, writes in [("any", 1, 1), ("login", 1, 1), ("readonly", 1, 0), ("writeonly", 0, 1)]:
+        keys = log_in(testbed.cluster, "olga", ["staff"], role)
+        gateway = S3(testbed.cluster, keys)
+        assert [can_read(client, "federated", "a") for client in (gateway, testbed.shell(keys))] == [reads] * 2, role
+        assert can_write(gateway, "federated") == writes, role
+    with pytest.raises(ClientError, match="no policy is named `readonyl`"):
+        log_in(testbed.cluster, "olga", ["staff"], "readonyl")
+    log_in(testbed.cluster, "olga", ["staff", "guests"], "readonly")
+    for role in ("any", "login"):
+        with pytest.raises(ClientError, match="may not perform sts:AssumeRoleWithWebIdentity"):
+            log_in(testbed.cluster, "olga", ["staff", "guests"], role)
 
 
 def test_a_deny_of_a_role_applies(testbed):
@@ -166,6 +259,10 @@ def test_a_deny_of_a_role_applies(testbed):
     assume(testbed, keys, "readonly")
     with pytest.raises(ClientError, match="sts:AssumeRole on `any`"):
         assume(testbed, keys, "any")
+    # A role without a policy is `any` under another name.
+    keys = user_with(testbed, "only-roles", ALLOW, deny("sts:AssumeRole", "arn:aws:iam:::role/any"))
+    with pytest.raises(ClientError, match="sts:AssumeRole on `any`"):
+        assume(testbed, keys, "unknown", ALLOW)
 
 
 def test_a_statement_that_matches_nothing_is_refused_or_reported_wherever_it_is_set(testbed):

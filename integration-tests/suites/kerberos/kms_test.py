@@ -66,3 +66,12 @@ def test_sse_kms(directory, kdc, kms):
         assert run([*CURL, f"{url}?op=OPEN&user.name={USER}"]) == TEXT
         with pytest.raises(ClientError, match="AccessDenied"):
             client.put_object(**upload, Key="denied", SSEKMSKeyId="other")
+
+        # A policy refuses what the key ACL allows.
+        denial = {"Effect": "Deny", "Principal": "*", "Action": "kms:*", "Resource": "arn:aws:kms:::key/own"}
+        client.put_bucket_policy(Bucket="secret", Policy=json.dumps({"Statement": denial}))
+        with pytest.raises(ClientError, match="kms:GenerateDataKey"):
+            client.put_object(**upload, Key="denied", SSEKMSKeyId="own")
+        with pytest.raises(ClientError, match="kms:Decrypt"):
+            client.get_object(Bucket="secret", Key="object")
+        assert "kms:Decrypt" in run(["curl", "-sS", "--noproxy", "*", f"{url}?op=OPEN&user.name={USER}"])

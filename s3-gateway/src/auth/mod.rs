@@ -39,7 +39,7 @@ use ring::digest;
 pub(crate) use self::account::Account;
 pub(crate) use self::bearer::{bearer_token, parse_bearer_token};
 pub(crate) use self::claim::{Claim, ClaimedKey};
-pub(crate) use self::secret_cache::SecretFetcher;
+pub(crate) use self::secret_cache::{RolePolicy, SecretFetcher};
 use self::secret_cache::{CacheEntry, Secret, SecretCache};
 use self::session::Sessions;
 #[cfg(test)]
@@ -318,12 +318,11 @@ impl Authenticator {
         self.secrets.exists(user).await
     }
 
-    /// Returns the policy that limits a session to both `role` and `session_policy`, which may be empty. Returns `None`
-    /// if no policy has the role's name.
+    /// Returns the policy that limits a session to both `role` and `session_policy`, which may be empty.
     ///
     /// # Errors
     /// 503 if the OM is unavailable.
-    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<Option<String>> {
+    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<RolePolicy> {
         self.secrets.role_policy(role, session_policy).await
     }
 

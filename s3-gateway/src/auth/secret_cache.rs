@@ -20,6 +20,14 @@ use super::account::Account;
 use super::sigv4::signing_key;
 use crate::error::{S3Code, S3Error, S3Result};
 
+/// The OM's response to the lookup of a role.
+pub(crate) enum RolePolicy {
+    Found(String),
+    Missing,
+    /// The OM runs release 0.3.0, which has no roles.
+    Unsupported,
+}
+
 // LIMIT: maximum number of cached secrets.
 const ENTRIES_MAX: usize = 10_000;
 // LIMIT: maximum length of an access key in a request, in bytes.
@@ -143,11 +151,11 @@ impl SecretCache {
     }
 
     /// See [`super::Authenticator::role_policy`].
-    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<Option<String>> {
+    pub async fn role_policy(&self, role: &str, session_policy: &str) -> S3Result<RolePolicy> {
         let (role, session_policy) = (role.to_owned(), session_policy.to_owned());
         match (self.lookup)(LookupSecret { role, session_policy, ..LookupSecret::default() }).await {
-            Ok(mut found) => Ok(found.policies.pop()),
-            Err(error) if error.code == ErrorCode::SecretNotFound => Ok(None),
+            Ok(mut found) => Ok(found.policies.pop().map_or(RolePolicy::Missing, RolePolicy::Found)),
+            Err(error) if error.code == ErrorCode::SecretNotFound => Ok(RolePolicy::Unsupported),
             Err(error) => Err(error.context("failed to look up the role").into()),
         }
     }

@@ -1,11 +1,11 @@
-//! Roles. A role gives no permissions: if it has the name of a policy, that policy limits the session.
+//! Roles. A role gives no permissions: it names the policy that limits the session.
 
 use std::borrow::Cow;
 
 use ozone_common::name::S3_VOLUME;
 use ozone_iam::{Caller, ConditionKey, Evaluator, RequestContext, Scope, ServiceAction};
 
-use crate::auth::{Account, SessionClaims};
+use crate::auth::{Account, RolePolicy, SessionClaims};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::StsService;
@@ -55,7 +55,7 @@ impl Role<'_> {
     /// Authorizes the request, and returns `claims` within the limits of the role.
     ///
     /// # Errors
-    /// `AccessDenied` if a policy denies the request, or if an unknown role would leave all of an admin's privileges.
+    /// `AccessDenied` if a policy denies the request, or if nothing would limit a role other than `any`.
     pub(super) async fn assume<B>(
         &self,
         sts: &StsService<B>,
@@ -69,16 +69,20 @@ impl Role<'_> {
         }
         let is_login = self.action == ServiceAction::AssumeRoleWithWebIdentity && LOGINS.contains(&name);
         match sts.access.authenticator.role_policy(name, &claims.policy).await? {
-            Some(policy) => Ok(SessionClaims { policy, ..claims }),
-            None if account.is_admin && claims.policy.is_empty() && !is_login => {
+            RolePolicy::Found(policy) => return Ok(SessionClaims { policy, ..claims }),
+            // Catalogs and engines send a session policy with a role that they need only for AWS.
+            _ if is_login || !claims.policy.is_empty() => {}
+            RolePolicy::Unsupported if !account.is_admin => {}
+            RolePolicy::Missing | RolePolicy::Unsupported => {
                 let text = format!(
-                    "no policy is named `{name}`, so the session would have all of an admin's privileges; name a \
+                    "no policy is named `{name}`, so the session would have all of its user's permissions; name a \
                      policy as the role, add a session policy, or assume the role `{ANY}`"
                 );
-                Err(S3Error::new(S3Code::AccessDenied, text))
+                return Err(S3Error::new(S3Code::AccessDenied, text));
             }
-            None => Ok(claims),
         }
+        // The role limits nothing, so it must not pass a `Deny` of the role `any`.
+        Self { path: ANY, ..*self }.authorize(sts, account).map(|()| claims)
     }
 }
 
