@@ -33,6 +33,7 @@ pub fn access_report(om: &Database, settings: &Settings, is_secure: bool, limit:
         has_metrics_token: settings.om.metrics_token_file.is_some(),
         has_directory: settings.om.ldap.is_set(),
         has_kms: !settings.s3.kms.is_empty(),
+        lowers_uncommitted_max: settings.om.uncommitted_max < ozone_om::Config::default().uncommitted_max,
         names_volumes: targets_with_volumes(settings),
         providers: providers(settings),
     };

@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from harness import s3
 from harness.program import assert_failed, attempt, output, program
 from harness.server import form_cluster
 from suites.upgrade.stored import access, development
@@ -151,6 +152,28 @@ def test_readers_of_snapshots_are_named_until_the_upgrade_is_finalized(directory
         output(admin(variables, "upgrade finalize --yes"))
         assert not check(variables)["changes"]
     assert not check({}, "--data", directory / "data")["changes"]
+
+
+def test_lowered_limit_of_uncommitted_data_is_named(directory):
+    development.unpack("7ef85f68-level-2", directory)
+    report = check({"OZONE__OM__UNCOMMITTED_MAX": "100GiB"}, "--data", directory / "data")
+    assert subjects(report)["UNCOMMITTED_MAX"] == ["setting om.uncommitted_max"]
+
+
+def test_empty_destination_of_a_replication_rule_is_named(directory):
+    development.unpack("7ef85f68-level-2", directory)
+    with development.started(directory) as cluster:
+        variables = as_admin(cluster)
+        client = s3.client(variables["OZONE_S3_ENDPOINT"], variables)
+        for bucket in ("idle", "empty"):
+            client.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+        remote = {name.replace("AWS", "REMOTE"): value for name, value in variables.items()}
+        command = [program(), "site", "remote", "set", "self", variables["OZONE_S3_ENDPOINT"], "--allow=/s3v"]
+        output(attempt(command, remote | variables))
+        rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::empty"}}
+        client.put_bucket_replication(Bucket="idle", ReplicationConfiguration={"Role": "self", "Rules": [rule]})
+        cluster.ozone("site", "status", "idle", "--wait")
+        assert subjects(check(variables))["REPLICA_WRITES"] == ["bucket /s3v/empty"]
 
 
 @pytest.mark.soak

@@ -19,6 +19,13 @@ use crate::render;
 pub(super) const FINDINGS_MAX: usize = 10;
 /// The first layout version of an SCM that stores settings.
 const STORED_SETTINGS_LAYOUT: u32 = 2;
+/// The changes that concern what programs request, which no row shows.
+const UNRECORDED_USES: [&str; 2] = [
+    "STS refuses a role that names no policy, unless the request has a session policy. Change such a role to \
+     `role/any`, or create a policy of its name, which then limits the session.",
+    "ListBuckets also shows other users' shared and public buckets. Check the jobs that copy or delete every listed \
+     bucket.",
+];
 
 /// A report, with what it had to assume.
 #[derive(Default)]
@@ -99,11 +106,7 @@ pub(super) async fn of_copy(
     let report = report.await??;
     store.close().context("failed to remove the copy of the OM's store")?;
     notes.retain(|_| !report.is_accepted);
-    notes.push(
-        "A role that has a policy's name limits its STS session. An admin who assumes another role without a session \
-         policy must change it to `role/any`."
-            .to_owned(),
-    );
+    notes.extend(UNRECORDED_USES.map(str::to_owned));
     Ok(Assessment { report, notes })
 }
 

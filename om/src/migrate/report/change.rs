@@ -121,6 +121,12 @@ changes! {
     ReplicaWrites "REPLICA_WRITES" Lose
         "Ownership and wildcards no longer allow the writes of an import or of another site."
         "Name the source's user as the writer. For an import, allow `s3:ReplicateObject` and `s3:ReplicateDelete`.";
+    BucketListings "BUCKET_LISTINGS" Lose
+        "`s3:ListAllMyBuckets` no longer shows the buckets that a user may not use."
+        "Allow `s3:ListBucket` on the buckets that an inventory or a monitor must see. That also shows their keys.";
+    UncommittedMax "UNCOMMITTED_MAX" Lose
+        "`om.uncommitted_max` counts replicas and parity, so it admits fewer writers and smaller files."
+        "Remove the setting, because the limit now follows the free space.";
     NotificationVolumes "NOTIFICATION_VOLUMES" Lose
         "A notification target without `volumes` takes only the events of `s3v`."
         "On each manager, list all of its volumes in the target's `volumes`. Events are dropped otherwise.";

@@ -57,6 +57,8 @@ pub struct Settings {
     pub has_directory: bool,
     /// Whether `s3.kms` is set.
     pub has_kms: bool,
+    /// Whether `om.uncommitted_max` is below its default.
+    pub lowers_uncommitted_max: bool,
     /// The notification targets that set `volumes`.
     pub names_volumes: Vec<String>,
     /// The sections of the OpenID Connect providers, each with whether its user names may be unverified addresses.
@@ -257,6 +259,10 @@ fn examine(rows: &dyn Read, settings: &Settings, limit: usize) -> Result<Report,
         users::restrictions(cluster, found);
     }
     restrictions::of_identity_policies(cluster, found)?;
+    policies::bucket_listings(cluster, found);
+    if settings.lowers_uncommitted_max {
+        found.add(Change::UncommittedMax, "setting om.uncommitted_max", "it is below the default", Vec::new());
+    }
     let pairs = pairs.finish(found);
     let changes = std::mem::take(&mut found.sections).into_values().collect();
     Ok(Report { is_accepted, changes, pairs, open_buckets })

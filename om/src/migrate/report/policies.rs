@@ -94,6 +94,23 @@ impl PolicyText {
         ["s3:getobject", "s3:putobject", "s3:deleteobject"].into_iter().all(allows)
     }
 
+    /// Returns whether the policy may have shown all buckets to a user who may not use them all.
+    fn may_list_unusable_buckets(&self) -> bool {
+        let allows = || self.statements.iter().filter(|it| it["Effect"] == "Allow");
+        let is_for_all =
+            |it: &Value| strings(&it["Resource"]).iter().any(|name| matches!(*name, "*" | "arn:aws:s3:::*"));
+        let opens_all = |it: &Value| {
+            let reads = |action: &&str| {
+                let action = action.to_ascii_lowercase();
+                let matches = |name: &str| action.strip_suffix('*').map_or(action == name, |it| name.starts_with(it));
+                matches("s3:listbucket") || matches("s3:getobject")
+            };
+            is_for_all(it) && it.get("Condition").is_none() && strings(&it["Action"]).iter().any(reads)
+        };
+        let lists = |it: &Value| may_name(it, "s3:listallmybuckets") && may_cover(it, "");
+        allows().any(lists) && (self.may_deny() || !allows().any(opens_all))
+    }
+
     /// Returns the last part of each principal, which for a user is her name.
     pub fn principals(&self) -> impl Iterator<Item = &str> {
         let all = self.statements.iter().flat_map(|it| [&it["Principal"], &it["NotPrincipal"]]).flat_map(strings);
@@ -145,6 +162,13 @@ pub(super) fn identity_account_keys(cluster: &Cluster<'_>, found: &mut Findings)
             let command = commands::ozone("s3 policy show", &[name]);
             found.add(Change::AccountKeys, format!("policy {name}"), "it tests such a key", vec![command]);
         }
+    }
+}
+
+pub(super) fn bucket_listings(cluster: &Cluster<'_>, found: &mut Findings) {
+    for (name, _) in cluster.policies.0.iter().filter(|(_, policy)| policy.may_list_unusable_buckets()) {
+        let (detail, command) = ("it lists buckets that it may not open", commands::ozone("s3 policy show", &[name]));
+        found.add(Change::BucketListings, format!("users of policy {name}"), detail, vec![command]);
     }
 }
 

@@ -379,8 +379,28 @@ fn as_replica(bucket: &mut BucketRow) {
     bucket.site.get_or_insert_default().is_replica = true;
 }
 
+fn as_source(bucket: &mut BucketRow) {
+    bucket.site.get_or_insert_default().has_rules = true;
+}
+
+fn paired(fixture: &mut Fixture) -> &mut Fixture {
+    let row = crate::tables::site::SiteRow { pair: Some(Default::default()), ..Default::default() };
+    fixture.put(crate::tables::site::TABLE, ID.get().to_be_bytes(), &row)
+}
+
+fn on_all_buckets(action: &str) -> String {
+    statement("Allow", action, "").replace("data/*", "*")
+}
+
 /// The changes for restrictions that no earlier release enforced.
-const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 14] = [
+const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 21] = [
+    (|f| f.user("bob", Some(on_all_buckets("s3:ListAllMyBuckets"))), "BUCKET_LISTINGS"),
+    (|f| f.user("bob", Some(on_all_buckets("s3:List*"))), ""),
+    (|f| f.user("bob", Some(statement("Allow", "s3:*", ""))), ""),
+    (|f| f.set(|it| it.lowers_uncommitted_max = true), "UNCOMMITTED_MAX"),
+    (paired, "REPLICA_WRITES"),
+    (|f| f.with(as_source), "REPLICA_WRITES"),
+    (|f| paired(f.with(as_source)), ""),
     (|f| f.user("bob", Some(statement("Deny", "kms:*", ""))), "SERVICE_DENIES"),
     (|f| f.policy(statement("Deny", "kms:Decrypt", PUBLIC)), "SERVICE_DENIES"),
     (|f| f.user("bob", Some(statement("Deny", "*", ""))), ""),

@@ -62,20 +62,22 @@ pub(super) fn of_bucket(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Find
 }
 
 fn replica_writes(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) -> Result<(), CoreError> {
-    let is_replica = bucket.row.site.is_some_and(|role| role.is_replica);
-    if !(is_replica || bucket.row.has_foreign_ids) || !site::get(&cluster.view, bucket.id())?.mirror.writer.is_empty() {
+    let (role, state) = (bucket.row.site.unwrap_or_default(), site::get(&cluster.view, bucket.id())?);
+    // A destination without a pair has no record of the rule until the first version arrives.
+    if role.sends() && state.pair.is_none() && bucket.row.layout() != Layout::FileSystemOptimized {
+        let detail = "if their destination is in O3, the remote's key needs these actions once that site is upgraded";
+        found.add(Change::ReplicaWrites, format!("replication rules of {}", bucket.path()), detail, Vec::new());
+    }
+    if !state.mirror.writer.is_empty() {
         return Ok(());
     }
     let owner = &bucket.row.owner;
-    match is_replica {
-        true => {
-            let command = commands::ozone("site demote", &[&bucket.path(), "--writer", owner]);
-            found.add(Change::ReplicaWrites, bucket, "it is a replica without a writer", vec![command]);
-        }
-        false => {
-            let detail = format!("it has versions of another store, and belongs to {owner}");
-            found.add(Change::ReplicaWrites, bucket, detail, commands::show_bucket_policy(bucket));
-        }
+    if role.is_replica {
+        let command = commands::ozone("site demote", &[&bucket.path(), "--writer", owner]);
+        found.add(Change::ReplicaWrites, bucket, "it is a replica without a writer", vec![command]);
+    } else if bucket.row.has_foreign_ids || state.pair.is_some() && role.receives() {
+        let detail = format!("it takes versions of another store, and belongs to {owner}");
+        found.add(Change::ReplicaWrites, bucket, detail, commands::show_bucket_policy(bucket));
     }
     Ok(())
 }
