@@ -27,7 +27,7 @@ use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Policy;
 use ozone_kvstore::Read;
-use ozone_proto::om::v1::{SettingKind, om_response::Op};
+use ozone_proto::om::v1::{Definition, SettingKind, definition::Value, om_response::Op};
 
 pub(crate) use self::access::{
     accepted_access, is_accepted, joins_names, keeps_public_entries, steps_before_acceptance,
@@ -98,7 +98,7 @@ pub(crate) fn check_layout(layout: u32) -> Result<(), Error> {
     Err(Error::new(ErrorCode::NotSupported, text))
 }
 
-/// Returns whether moves record `KeyRow::original_path` and `UsageRow::last_arrival` at this layout version.
+/// Returns whether moves record `KeyRow::deletion` and `UsageRow::last_arrival` at this layout version.
 pub(crate) const fn records_moves(layout: u32) -> bool {
     layout >= 5
 }
@@ -124,7 +124,7 @@ pub(crate) fn admit_command(layout: u32, command: &Command) -> Result<(), Error>
         Command::Checkpoint { .. } | Command::AcceptRollback { .. } | Command::ReleaseRestore => Ok(()),
         _ if layout < LAYOUT && stores_new_policy_form(command) => {
             check_layout(layout)?;
-            require_finalized(layout, "a grant, or a policy with an unknown name or a form of MinIO's,")
+            require_finalized(layout, NEW_POLICY_FORM)
         }
         _ => check_layout(layout),
     }
@@ -136,15 +136,36 @@ pub(crate) fn require_finalized(layout: u32, feature: &str) -> Result<(), Error>
     if layout >= LAYOUT { Ok(()) } else { Err(Error::new(ErrorCode::NotSupported, text())) }
 }
 
-fn stores_new_policy_form(command: &Command) -> bool {
-    let of_bucket = |address: &Address, kind: SettingKind, document: &[u8]| {
-        let parse = || Policy::parse_bucket_policy(&String::from_utf8_lossy(document), address.bucket.as_str());
-        kind == SettingKind::Policy && parse().is_ok_and(|policy| policy.is_new_form())
+/// Refuses a definition for a paired cluster of the layout version `layout`, if that may read it as a `Deny` of
+/// everything.
+pub(crate) fn admit_definition(layout: u32, definition: &Definition) -> Result<(), Error> {
+    let bucket = definition.name.rsplit('/').next().unwrap_or_default();
+    let has_new_form = || match &definition.value {
+        Some(Value::Policy(document)) => is_new_identity_policy(document),
+        Some(Value::Bucket(new)) => new.settings.iter().any(|it| is_new_bucket_policy(bucket, it.kind(), &it.document)),
+        _ => false,
     };
+    if layout < LAYOUT && has_new_form() {
+        return require_finalized(layout, &format!("on the replica, {NEW_POLICY_FORM}"));
+    }
+    Ok(())
+}
+
+const NEW_POLICY_FORM: &str = "a grant, or a policy with an unknown name or a form of MinIO's,";
+
+fn is_new_identity_policy(document: &str) -> bool {
+    Policy::parse_identity_policy(document).is_ok_and(|policy| policy.is_new_form())
+}
+
+fn is_new_bucket_policy(bucket: &str, kind: SettingKind, document: &[u8]) -> bool {
+    let parse = || Policy::parse_bucket_policy(&String::from_utf8_lossy(document), bucket);
+    kind == SettingKind::Policy && parse().is_ok_and(|policy| policy.is_new_form())
+}
+
+fn stores_new_policy_form(command: &Command) -> bool {
+    let of_bucket = |address: &Address, kind, it: &[u8]| is_new_bucket_policy(address.bucket.as_str(), kind, it);
     match command {
-        Command::PutPolicy { document: Some(document), .. } => {
-            Policy::parse_identity_policy(document).is_ok_and(|policy| policy.is_new_form())
-        }
+        Command::PutPolicy { document: Some(document), .. } => is_new_identity_policy(document),
         Command::PutSetting { address, kind, document: Some(document), .. } => of_bucket(address, *kind, document),
         Command::ChangeShare { .. } => true,
         Command::CreateBucket(new) => new.settings.iter().any(|(kind, it)| of_bucket(&new.address, *kind, it)),

@@ -19,10 +19,11 @@ use crate::core::command::Command;
 use crate::core::site::{pair::has_history, remotes};
 use crate::core::work::queue::cause_row;
 use crate::log::Log;
+use crate::migrate;
 use crate::prepare::site::check_definition;
 use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::marks::TIMELINE;
-use crate::tables::secret;
+use crate::tables::{LAYOUT, secret};
 
 /// The time after which a pass runs even without changes, so that both clusters notice the replica's own.
 const REFRESH_MS: u64 = 30_000;
@@ -46,6 +47,8 @@ struct Pass<'a, L> {
     service: &'a SiteService<L>,
     remote: Arc<Remote>,
     epoch: u64,
+    /// The layout version of the replica's OM.
+    layout: u32,
     /// The names that do not follow, each with the reason.
     unshared: BTreeMap<String, String>,
 }
@@ -91,7 +94,9 @@ impl<L: Log> Pass<'_, L> {
             return Err(Error::new(ErrorCode::KeyChanged, "it has changed during the pass"));
         } else if found.encoded_len() > BYTES_MAX {
             return Err(Error::invalid(format!("its settings exceed the maximum of {BYTES_MAX} bytes")));
-        } else if let Some(row) = key {
+        }
+        migrate::admit_definition(self.layout, &found)?;
+        if let Some(row) = key {
             if !self.remote.endpoint().starts_with("https:") {
                 return Err(Error::invalid("a secret is sent only to an https endpoint"));
             }
@@ -193,9 +198,11 @@ impl<L: Log> SiteService<L> {
             service: self,
             remote: self.remote_client(remote)?,
             epoch: pair.role.epoch,
+            layout: 0,
             unshared: BTreeMap::new(),
         };
         let found = pass.call(om::ClusterStep::default()).await?;
+        pass.layout = found.layout;
         let peer_epoch = found.role.unwrap_or_default().epoch;
         let now_ms = self.shared.now_ms();
         if peer_epoch > pair.role.epoch {
@@ -303,6 +310,7 @@ impl<L: Log> SiteService<L> {
         let own = self.shared.cluster.to_string();
         let sender = Sender { cluster, epoch };
         let from = sender.clone();
+        let layout = self.shared.log.layout()?.unwrap_or(LAYOUT);
         let has_changes = page.is_some() || !definitions.is_empty();
         let read = self.shared.read_blocking(move |view| {
             let reply = roles::describe(view, own, &from)?;
@@ -310,7 +318,7 @@ impl<L: Log> SiteService<L> {
                 roles::admit(view, &from)?;
             }
             let differing = page.map(|page| follow::compare(view, &page)).transpose()?.unwrap_or_default();
-            Ok(om::ClusterReply { differing, ..reply })
+            Ok(om::ClusterReply { differing, layout, ..reply })
         });
         let mut reply = read.await?;
         for definition in definitions {
