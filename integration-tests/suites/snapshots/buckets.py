@@ -131,8 +131,7 @@ class FlatBucket:
         if one == other or f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/"):
             return False
         for old, new in [(one, "swapped"), (other, one), ("swapped", other)]:
-            if self.move(old, new) is False:
-                return self.move("swapped", f"n{self.random.getrandbits(32)}")
+            self.move(old, new)
 
     def append(self):
         if not (key := self.pick(lambda entry: entry.data and not entry.is_encrypted)):

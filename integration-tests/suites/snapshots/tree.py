@@ -98,22 +98,15 @@ class TreeBucket(FlatBucket):
         self.create(path if was_directory else f"{path}/a")
 
     def move(self, old, new):
-        """Returns False if `new` is in a deleted directory, which takes in only entries from the same directory."""
-        try:
-            self.site.hdfs.rename(self.full(old), self.full(new))
-        except RuntimeError as error:
-            if new.startswith(f"{TRASH}/") and "which was deleted from another place" in str(error):
-                return False
-            raise
+        self.site.hdfs.rename(self.full(old), self.full(new))
         moved = subtree(self.state, old)
         self.update(dict.fromkeys(moved) | {new + path.removeprefix(old): entry for path, entry in moved.items()})
-        return True
 
     def rename(self):
         old, new = self.pick(), self.new_path()
         if not old or new.startswith(f"{old}/"):
             return False
-        return self.move(old, new)
+        self.move(old, new)
 
     def trash(self):
         """Does what Hadoop's trash policy does."""
@@ -124,7 +117,7 @@ class TreeBucket(FlatBucket):
             return False
         for parent in (parent for parent in parents if parent not in self.state):
             self.mkdir(parent, 0o700)
-        return self.move(path, target)
+        self.move(path, target)
 
     def chmod(self):
         if not (path := self.own_path()):

@@ -205,6 +205,11 @@ impl<'a> Evaluator<'a> {
         names.any(|name| trash.deleter() == Some(trash_home(name).as_bytes()))
     }
 
+    /// Returns whether `name` is one of the caller's.
+    pub fn is_caller(&self, name: &str) -> bool {
+        self.requester().is(name)
+    }
+
     /// Returns whether `trash` leads to entries that another user has deleted.
     pub fn is_others(&self, trash: &TrashPath<'_>) -> bool {
         trash.user.is_some() && !self.is_deleter(trash)

@@ -57,7 +57,7 @@ pub use date::parse_calendar_time;
 pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
-pub use place::{Original, Place, TRASH_SUFFIX_DIGITS, TrashPath, UNNAMED, may_contain_trash, without_trash_suffix};
+pub use place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, intersection};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use service::ServiceAction;

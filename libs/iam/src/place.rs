@@ -106,15 +106,6 @@ pub fn may_contain_trash(directory: &[u8]) -> bool {
     is_home || TrashPath::parse(directory).is_some()
 }
 
-/// The digits of the time in milliseconds that Hadoop and the OM append to a name that is taken in a trash.
-pub const TRASH_SUFFIX_DIGITS: usize = 13;
-
-/// Returns `name` without such a time, if it ends with one.
-pub fn without_trash_suffix(name: &[u8]) -> Option<&[u8]> {
-    let (stem, suffix) = name.split_last_chunk::<TRASH_SUFFIX_DIGITS>()?;
-    suffix.iter().all(u8::is_ascii_digit).then_some(stem)
-}
-
 /// The path that an entry in a trash had before it was deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Original {
@@ -122,14 +113,12 @@ pub struct Original {
     pub path: Vec<u8>,
     /// `None` if the path is recorded, and otherwise the further paths that the entry may have had.
     pub alternatives: Option<Vec<Vec<u8>>>,
+    /// The path of a file. For a directory, one that is or contained the originals of it and all its entries. It is
+    /// the root unless the path is recorded.
+    pub region: Vec<u8>,
 }
 
 impl Original {
-    /// Returns the path if it is recorded.
-    pub fn recorded(&self) -> Option<&[u8]> {
-        self.alternatives.is_none().then_some(&self.path)
-    }
-
     /// Returns the result of `decide` for the path. Most alternatives never existed, so they allow nothing, and count
     /// only if a rule singles them out. A lower `rank` is more restrictive.
     pub fn decide<T, R: Ord>(&self, decide: impl Fn(&[u8]) -> T, rank: impl Fn(&T) -> R) -> T {
@@ -137,12 +126,6 @@ impl Original {
         self.alternatives.iter().flatten().map(|path| decide(path)).fold(decide(&self.path), |worst, other| {
             if rank(&other) < rank(&worst) && rank(&other) < *usual { other } else { worst }
         })
-    }
-
-    /// For a directory, returns the directory that contained all its entries. That is the root unless it is recorded.
-    pub fn region(&self) -> &[u8] {
-        let has_suffix = self.path.split(|byte| *byte == b'/').any(|name| without_trash_suffix(name).is_some());
-        if self.alternatives.is_none() && !may_contain_trash(&self.path) && !has_suffix { &self.path } else { b"" }
     }
 }
 

@@ -66,7 +66,7 @@ impl BucketNames<'_> {
         }
         let path = self.most_likely(path).to_vec();
         found.retain(|other| *other != path);
-        Original { path, alternatives: Some(found) }
+        Original { path, alternatives: Some(found), region: Vec::new() }
     }
 
     /// Returns the path that an entry has had, unless it got a suffix or was deleted through a link.
@@ -127,7 +127,8 @@ mod tests {
 
     fn presumed(path: &str, links: &[String], is_for_deleter: bool) -> Vec<String> {
         let address = &address(&("vol".into(), "buc".into()));
-        let Original { path, alternatives } = BucketNames { address, links }.presume(path.as_bytes(), is_for_deleter);
+        let Original { path, alternatives, .. } =
+            BucketNames { address, links }.presume(path.as_bytes(), is_for_deleter);
         [path].into_iter().chain(alternatives.unwrap()).map(|path| String::from_utf8(path).unwrap()).collect()
     }
 

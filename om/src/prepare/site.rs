@@ -12,7 +12,7 @@ use crate::core::cluster_pair::definition::Kind;
 use crate::core::files::attributes::MODIFIED_MS_MAX;
 use crate::core::identity::policy::PER_IDENTITY_MAX;
 use crate::core::site::placement::Wanted;
-use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
+use crate::tables::key::{AttributesRow, DeletionRow, ExtendedRow, KeyRow};
 
 /// LIMIT: bytes in a remote with its certificates, in a bucket's rules, and in the description of one file.
 const REMOTE_BYTES_MAX: usize = 64 << 10;
@@ -146,7 +146,9 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
         length: entry.length,
         modified_ms: entry.modified_ms,
         backdated_from_ms: entry.backdated_from_ms,
-        original_path: entry.original_path,
+        deletion: entry.deletion.map(|om::Deletion { path, mark, parent_mark, region }| {
+            Box::new(DeletionRow { path, mark, parent_mark, region })
+        }),
         etag_md5: metadata.etag_md5,
         etag_parts: metadata.etag_parts,
         checksum: metadata.checksum,

@@ -191,6 +191,25 @@ async fn the_holder_of_a_share_takes_back_only_what_she_has_deleted_from_it() {
 }
 
 #[tokio::test]
+async fn a_share_reaches_no_snapshot_of_a_directory_in_its_holders_trash() {
+    let lake = lake_with_modes(None, &[]).await;
+    lake.expect("alice", [(grant("bob", "data/", "rw"), true)]).await;
+    lake.expect("bob", [(remove("data/secret", true), true)]).await;
+    let (bucket, deleted) = (self::lake(), ".Trash/bob/Current/data/secret");
+    let allow = om::UpdateDirectory {
+        bucket: bucket.clone(),
+        path: bytes(deleted),
+        snapshottable: Some(true),
+        ..Default::default()
+    };
+    let create = om::CreateSnapshot { bucket, name: format!("{deleted}/s") };
+    let past = format!("{deleted}/.snapshot/s/pay");
+    lake.expect("root", [Op::UpdateDirectory(allow), Op::CreateSnapshot(create), get(&past)].map(|op| (op, true)))
+        .await;
+    lake.expect("bob", [(get(&format!("{deleted}/pay")), true), (get(&past), false)]).await;
+}
+
+#[tokio::test]
 async fn a_listing_has_a_trash_only_for_those_who_can_walk_it() {
     let lake = lake_with_modes(None, &[]).await;
     lake.expect("alice", [(remove("data/b", true), true), (grant("bob", "", "rw"), true)]).await;

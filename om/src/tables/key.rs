@@ -185,9 +185,26 @@ pub struct KeyRow {
     /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory above.
     #[prost(fixed32, optional, tag = "60")]
     pub copied_key_crc32c: Option<u32>,
-    /// If the entry was moved to a trash, the path that it had before. See `core::directories::original`.
-    #[prost(bytes = "bytes", tag = "61")]
-    pub original_path: Bytes,
+    /// If the entry was moved to a trash, the record of that move.
+    #[prost(message, optional, boxed, tag = "61")]
+    pub deletion: Option<Box<DeletionRow>>,
+}
+
+/// The record of a move to a trash. See `core::directories::original`. Tags 1–4 in use.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct DeletionRow {
+    /// The path that the entry had before.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: Bytes,
+    /// If the directory has since taken in an entry from another path, the sequence number of the first such move.
+    #[prost(uint64, tag = "2")]
+    pub mark: u64,
+    /// The `mark` of the deleted directory that has taken in this entry, or 0.
+    #[prost(uint64, tag = "3")]
+    pub parent_mark: u64,
+    /// If `mark` is set, the directory that contained the originals of this directory and all its entries.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub region: Bytes,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–10 in use.

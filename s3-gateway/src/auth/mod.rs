@@ -39,8 +39,8 @@ use ring::digest;
 pub(crate) use self::account::Account;
 pub(crate) use self::bearer::{bearer_token, parse_bearer_token};
 pub(crate) use self::claim::{Claim, ClaimedKey};
-pub(crate) use self::secret_cache::{RolePolicy, SecretFetcher};
 use self::secret_cache::{CacheEntry, Secret, SecretCache};
+pub(crate) use self::secret_cache::{RolePolicy, SecretFetcher};
 use self::session::Sessions;
 #[cfg(test)]
 pub(crate) use self::session::test_keys;

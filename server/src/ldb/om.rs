@@ -43,9 +43,9 @@ rows! {
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
-        access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c;
-        text original_path
+        access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c deletion
     }
+    key::DeletionRow { mark parent_mark; text path region }
     time_range::TimeRange { from_ms until_ms }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }

@@ -42,7 +42,7 @@ class Shares(Topic):
         layout = "FILE_SYSTEM_OPTIMIZED" if self.is_tree else "OBJECT_STORE"
         properties = {"owner": self.owner.name, "layout": layout, "inline": "INLINE_POLICY_ALWAYS"}
         self.testbed.om.call("CreateBucket", address=self.address, create_volume=True, **properties)
-        self.files, self.grants = set(FILES), {}
+        self.files, self.grants, self.written = set(FILES), {}, set()
         for key in FILES:
             self.native(self.owner, "CommitKey", key=key.encode(), **inline(b"data"))
         for key in FOLDERS[1:] if self.is_tree else []:
@@ -59,6 +59,7 @@ class Shares(Topic):
     def finish(self) -> None:
         self.send_requests()
         if self.is_tree:
+            self.check_deleted_folder(self.random.choice(self.others))
             self.check_missing_folder(self.random.choice(self.others))
 
     def change_grants(self, revokes: float) -> None:
@@ -91,6 +92,7 @@ class Shares(Topic):
             check(user, self.random.choice(protocols))
         for user in self.others if self.is_tree else []:
             self.check_trash(user, self.random.choice(sorted(self.files)))
+            self.check_upload(user, self.random.choice(sorted(FILESYSTEMS)))
         for path in self.random.sample(FOLDERS + sorted(self.files), 3):
             self.check_holders(path)
         for user in self.others:
@@ -111,6 +113,9 @@ class Shares(Topic):
             key = new
         on_key, on_target = NEEDS[operation]
         expected = self.has(user, on_key, key) and self.has(user, on_target, new)
+        # `check_upload` has the renames of her own files within a folder.
+        if operation == "rename" and not expected and (user.name, key) in self.written and parent(key) == parent(new):
+            return
         request = replace(self.request(protocol, user, operation, key), target=new, data=b"data")
         verdict = self.testbed.ask_tester(request)
         self.check(verdict is None or verdict.allowed == expected, "the tester disagrees", request, verdict)
@@ -122,6 +127,24 @@ class Shares(Topic):
             else:
                 self.files.add(key)
             self.files |= {new} if on_target else set()
+            writers = {name for name, path in self.written if path == key and operation == "rename"}
+            self.written |= {(name, new if on_target else key) for name in {user.name, *writers}}
+
+    def check_upload(self, user: User, protocol: str) -> None:
+        """Hadoop's clients write a file under a temporary name, which needs no permission to read."""
+        key = f"{self.random.choice(FOLDERS)}{self.marker().hex()}"
+        may_write = self.has(user, "w", key)
+        write = replace(self.request(protocol, user, "write", f"{key}._COPYING_"), data=b"data")
+        if not self.decide(f"an upload over {protocol}", may_write, self.send, user, write):
+            return
+        rename = replace(write, operation="rename", target=key)
+        for other in [*(it for it in self.others if not self.has(it, "r", key) and it is not user), user]:
+            request = replace(rename, user=other)
+            verdict = self.testbed.ask_tester(request)
+            self.check(verdict is None or verdict.allowed == (other is user), "the tester disagrees", request, verdict)
+            self.decide(f"the rename of an upload over {protocol}", other is user, self.send, other, request)
+        self.files.add(key)
+        self.written.add((user.name, key))
 
     def check_past(self, user: User, protocol: str) -> None:
         request = self.request(protocol, user, "read", f".snapshot/old/{self.random.choice(FILES)}")
@@ -150,6 +173,34 @@ class Shares(Topic):
                     self.check(".Trash/" not in self.entries(other, "s3", ""), "a listing has a closed trash", key)
         if not self.decide("a move from the trash", self.has(user, "rw", key), self.move, user, path, key):
             self.move(self.admin, path, key)
+        self.native(self.admin, "DeletePath", path=b".Trash", recursive=True)
+
+    def check_deleted_folder(self, user: User) -> None:
+        """A deleted folder takes in any entry, and a grant on the folder does not extend to one from another place."""
+        if self.has(user, "r", "") or self.has(user, "w", ""):
+            return
+        self.native(self.owner, "ChangeShare", share={"name": user.name, "path": "t/", "read": True, "write": True})
+        for key in ("t/out/f", "t/later", "closed/in/f"):
+            self.native(self.owner, "CommitKey", key=key.encode(), **inline(b"data"))
+        for key in ("t/out", "closed/in"):
+            self.native(self.owner, "SetAttributes", path=key.encode(), mode=0o700)
+        delete = {"path": b"t/out", "recursive": True, "to_trash": True, "has_client_trash": True}
+        folder = self.native(user, "DeletePath", **delete).trash.decode().removesuffix("/")
+        source = self.random.choice(["t/later", "closed/in"])
+        self.move(self.admin, source, f"{folder}/more")
+        is_shared = source == "t/later"
+        for key, expected in (("f", True), ("more" if is_shared else "more/f", is_shared)):
+            read = self.request("grpc", user, "read", f"{folder}/{key}")
+            self.decide("a read in a deleted folder", expected, self.send, user, read)
+        listing = {"prefix": f"{folder}/".encode()}
+        self.decide("a listing of a deleted folder", is_shared, self.native, user, "ListKeys", **listing)
+        if not is_shared:
+            erase = {"path": folder.encode(), "recursive": True}
+            self.decide("erasing a deleted folder", False, self.native, user, "DeletePath", **erase)
+        self.decide("taking a deleted folder back", is_shared, self.move, user, folder, "t/out")
+        snapshot = self.request("grpc", user, "read", f".snapshot/deleted/{folder}/f")
+        self.native(self.owner, "CreateSnapshot", name="deleted")
+        self.decide("a read in a snapshot of the trash", False, self.send, user, snapshot)
         self.native(self.admin, "DeletePath", path=b".Trash", recursive=True)
 
     def check_missing_folder(self, user: User) -> None:

@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use ozone_common::acl::Right;
-use ozone_iam::{BucketAccess, Place, Policy, Share, TrashPath, allow_both, may_contain_trash};
+use ozone_common::name::split_snapshot;
+use ozone_iam::{BucketAccess, Original, Place, Policy, Share, TrashPath, allow_both, may_contain_trash};
 
 use super::mode::Inode;
 use super::policy::BucketRulesCache;
 use super::{Caller, EXECUTE, Operation, READ, RequiredAccess, WRITE};
 use crate::core::command::Address;
 use crate::core::directories::original;
-use crate::core::directories::path::{Directory, entry_path};
+use crate::core::directories::path::{Directory, Entry, entry_path};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::identity::acl::owner_of;
 use crate::core::transaction::Tx;
@@ -119,6 +120,30 @@ pub(super) fn loan(
     })
 }
 
+/// What a path in her own trash is to a user who may read and write a share: she can take back what she has deleted there.
+pub(super) enum Undo {
+    /// An entry that came from her shares, with all that is in it.
+    Entry,
+    /// A directory on the way to such entries.
+    Way,
+}
+
+impl Undo {
+    pub fn at<'a>(
+        path: &[u8],
+        original: Option<&Original>,
+        shares: impl Iterator<Item = &'a Share>,
+        is_deleter: impl FnOnce(&TrashPath<'_>) -> bool,
+    ) -> Option<Self> {
+        let trash = TrashPath::parse(path).filter(|trash| split_snapshot(path).is_none() && is_deleter(trash))?;
+        let leads_to = |share: &Share| trash.typed.is_none_or(|typed| share.is_within(typed) || share.covers(typed));
+        match original.filter(|original| original.alternatives.is_none()) {
+            Some(original) => allow_both(shares, |share| share.covers(&original.region)).then_some(Self::Entry),
+            None => allow_both(shares, leads_to).then_some(Self::Way),
+        }
+    }
+}
+
 /// Returns the permission bits with which the caller finds and takes back what she has deleted from one of `shares`.
 fn bits_in_trash(
     view: &NamespaceView<'_>,
@@ -127,20 +152,18 @@ fn bits_in_trash(
     (path, right): (&[u8], Right),
     shares: &[&Share],
 ) -> Result<Option<u32>, CoreError> {
-    let is_own = TrashPath::parse(path).is_some_and(|trash| original::is_deleter(caller, &trash));
-    if !is_own || Place::parse(path, true).is_in_snapshot || !allow_both(shares.iter().copied(), |_| true) {
-        return Ok(None);
-    }
-    let name = match find_file_or_directory(view, bucket.1, path, None) {
-        Ok(Some(entry)) => original::recorded_of(&entry),
-        Ok(None) | Err(CoreError::Rejected(_)) => None,
+    let path = match find_file_or_directory(view, bucket.1, path, None) {
+        Ok(Some(Entry { location, .. })) => entry_path(&location.ancestors, &location.name),
+        Ok(None) | Err(CoreError::Rejected(_)) => path.to_vec(),
         Err(stop) => return Err(stop),
     };
-    Ok(match (right, name.map(|name| allow_both(shares.iter().copied(), |share| share.covers(&name)))) {
-        (Right::Read | Right::List, Some(true)) => Some(READ | EXECUTE),
-        (Right::Delete, Some(true)) => Some(READ | WRITE | EXECUTE),
+    let original = original::of(view, bucket, &path, |_| true)?;
+    let undo = Undo::at(&path, original.as_ref(), shares.iter().copied(), |trash| original::is_deleter(caller, trash));
+    Ok(match (right, undo) {
+        (Right::Read | Right::List, Some(Undo::Entry)) => Some(READ | EXECUTE),
+        (Right::Delete, Some(Undo::Entry)) => Some(READ | WRITE | EXECUTE),
         // The directories on the way are her own.
-        (Right::Read | Right::List, None) => Some(EXECUTE),
+        (Right::Read | Right::List, Some(Undo::Way)) => Some(EXECUTE),
         _ => None,
     })
 }

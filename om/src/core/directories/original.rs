@@ -1,17 +1,18 @@
 //! The paths that the entries in a trash had before they were deleted. Access rules know them by these paths.
 //!
-//! A move below a checkpoint stores the path in the moved row, and the entries in a directory follow from it. So that a
-//! whole directory can be checked at once, it takes in only entries that came from the same directory.
-
-use std::sync::Arc;
+//! A move below a checkpoint stores the path in the moved row, and the entries in a directory follow from it.
+//!
+//! A deleted directory can take in entries from other paths, which have records of their own. Its other entries can
+//! have records too, from an earlier stay in a trash, because only the moved row loses its record on the way out. To tell
+//! them apart, the directory gets a *mark* at the first arrival, which the records of all arrivals repeat. It also
+//! stores the *region* that all its entries came from, so that it can still be checked at once.
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::name::trash_home;
-use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Original, TrashPath, without_trash_suffix};
+use ozone_iam::{Original, TrashPath, may_contain_trash};
 
-use super::path::{Directory, Entry, Path, child_row_name, entry_path, innermost, resolve_directories};
+use super::path::{Entry, EntryLocation, Path, child_row_name, entry_path, innermost, resolve_directories};
 use crate::core::command::{Address, Caller};
 use crate::core::snapshots::history::row_at;
 use crate::core::snapshots::snapshot;
@@ -19,7 +20,7 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::migrate::{BucketNames, records_moves};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::KeyRow;
+use crate::tables::key::{DeletionRow, KeyRow};
 
 /// Returns false only if `path` does not lead into a trash, also not in a snapshot.
 pub(crate) fn may_be_in_trash(path: &[u8]) -> bool {
@@ -56,86 +57,139 @@ pub(crate) fn of(
     if !TrashPath::parse(&path).is_some_and(|trash| trash.is_deleted_entry()) {
         return Ok(None);
     }
-    let mut recorded = None;
+    let (mut ancestors, mut row) = (Vec::new(), None);
     if let Ok(Path { ancestors: names, last, is_directory }) = Path::parse(&path) {
-        let ancestors = resolve_directories(view, bucket, &names, as_of)?;
-        let name = child_row_name(innermost(&ancestors), last, is_directory);
-        let row = if ancestors.len() == names.len() { row_at(view, BucketId(bucket.id), &name, as_of)? } else { None };
-        recorded = recorded_path(&path, ancestors.iter().map(|directory| &directory.row).chain(&row));
-    }
-    let name = recorded.as_deref().unwrap_or(&path);
-    Ok(Some(match TrashPath::parse(name).filter(TrashPath::is_deleted_entry) {
-        Some(trash) => {
-            let is_for_deleter = recorded.is_none() && is_deleter(&trash);
-            BucketNames { address, links: &bucket.trash_links }.presume(name, is_for_deleter)
+        ancestors = resolve_directories(view, bucket, &names, as_of)?;
+        if ancestors.len() == names.len() {
+            row = row_at(view, BucketId(bucket.id), &child_row_name(innermost(&ancestors), last, is_directory), as_of)?;
         }
-        None => Original { path: name.to_vec(), alternatives: None },
+    }
+    let recorded = recorded_at(&path, ancestors.iter().map(|directory| &directory.row).chain(&row));
+    let is_deleted = |path: &[u8]| TrashPath::parse(path).is_some_and(|trash| trash.is_deleted_entry());
+    let presume =
+        |path: &[u8], is_for_deleter| BucketNames { address, links: &bucket.trash_links }.presume(path, is_for_deleter);
+    Ok(Some(match recorded {
+        None => presume(&path, TrashPath::parse(&path).is_some_and(|trash| is_deleter(&trash))),
+        Some(recorded) if is_deleted(&recorded.path) => presume(&recorded.path, false),
+        Some(recorded) => Original { region: recorded.region().to_vec(), path: recorded.path, alternatives: None },
     }))
 }
 
-/// Returns the original of `path` according to `rows`, which are those of its first components, or `None` if they
-/// record none.
-fn recorded_path<'r>(path: &[u8], rows: impl Iterator<Item = &'r KeyRow>) -> Option<Vec<u8>> {
-    let first_deleted = path.len() - TrashPath::parse(path)?.typed?.len();
-    let mut rows = rows.fuse();
-    let (mut original, mut start) = (None, 0);
-    for component in path.split_inclusive(|byte| *byte == b'/') {
-        // A row can keep its record while a directory above it leaves the trash.
-        let record =
-            rows.next().map(|row| &row.original_path[..]).filter(|it| !it.is_empty() && start >= first_deleted);
-        original = match (original, record) {
-            (parent, Some(record)) if can_contain(parent.as_deref(), record) => Some(record.to_vec()),
-            (parent, _) => parent.map(|parent: Vec<u8>| [&parent[..], component].concat()),
-        };
-        start += component.len();
-    }
-    original
+/// What the rows on the way to an entry record about it.
+struct Recorded<'r> {
+    path: Vec<u8>,
+    /// The records in force, outermost first, with the index of each one's row. The last has given `path`.
+    records: Vec<(usize, &'r DeletionRow)>,
 }
 
-/// Returns whether a directory in a trash, whose recorded original is `parent`, can have an entry that was at `path`.
-fn can_contain(parent: Option<&[u8]>, path: &[u8]) -> bool {
-    let Some(parent) = parent.filter(|parent| TrashPath::parse(parent).is_none()) else { return true };
-    let names = |path| Vec::from_iter(<[u8]>::split(path, |byte| *byte == b'/').filter(|name| !name.is_empty()));
-    let (parent, path) = (names(parent), names(path));
-    // A client gives a directory a suffix if a deleted file has its name.
-    let is_same = |(name, original): (&&[u8], &&[u8])| name == original || without_trash_suffix(name) == Some(original);
-    path.len() == parent.len() + 1 && parent.iter().zip(&path).all(is_same)
+impl Recorded<'_> {
+    /// Returns the innermost record, if its directory has taken in entries.
+    fn marked(&self) -> Option<&DeletionRow> {
+        self.records.last().map(|(_, record)| *record).filter(|record| record.mark != 0)
+    }
+
+    /// Returns whether this directory was in a trash before its move. The records in it are then as valid as they were.
+    fn was_in_trash(&self) -> bool {
+        TrashPath::parse(&self.path).is_some()
+    }
+
+    /// Returns whether `record`, of an entry in this directory, is about that entry's present stay in the trash.
+    fn has_taken_in(&self, record: &DeletionRow) -> bool {
+        self.was_in_trash() || self.marked().is_some_and(|own| own.mark == record.parent_mark)
+    }
+
+    /// See [`Original::region`].
+    fn region(&self) -> &[u8] {
+        let is_directory = self.path.ends_with(b"/");
+        match self.marked() {
+            _ if is_directory && may_contain_trash(&self.path) => b"",
+            Some(record) if is_directory => &record.region,
+            _ => &self.path,
+        }
+    }
+}
+
+/// Returns what `rows`, which are those of the first components of `path`, record about it.
+fn recorded_at<'r>(path: &[u8], rows: impl Iterator<Item = &'r KeyRow>) -> Option<Recorded<'r>> {
+    let first_deleted = path.len() - TrashPath::parse(path)?.typed?.len();
+    let mut rows = rows.fuse();
+    let (mut found, mut start): (Option<Recorded<'r>>, _) = (None, 0);
+    for (index, component) in path.split_inclusive(|byte| *byte == b'/').enumerate() {
+        let record = rows.next().and_then(|row| row.deletion.as_deref()).filter(|_| start >= first_deleted);
+        match (&mut found, record) {
+            (None, None) => {}
+            (None, Some(record)) => {
+                found = Some(Recorded { path: record.path.to_vec(), records: vec![(index, record)] })
+            }
+            (Some(parent), Some(record)) if parent.has_taken_in(record) => {
+                parent.path = record.path.to_vec();
+                parent.records.push((index, record));
+            }
+            (Some(parent), _) => parent.path.extend_from_slice(component),
+        }
+        start += component.len();
+    }
+    found
+}
+
+fn recorded_in(Entry { location, row }: &Entry) -> Option<Recorded<'_>> {
+    let rows = location.ancestors.iter().map(|directory| &directory.row).chain([row]);
+    recorded_at(&entry_path(&location.ancestors, &location.name), rows)
 }
 
 /// Returns the recorded original of an entry.
-pub(crate) fn recorded_of(Entry { location, row }: &Entry) -> Option<Vec<u8>> {
-    let rows = location.ancestors.iter().map(|directory| &directory.row).chain([row]);
-    recorded_path(&entry_path(&location.ancestors, &location.name), rows)
+pub(crate) fn recorded_of(entry: &Entry) -> Option<Vec<u8>> {
+    recorded_in(entry).map(|recorded| recorded.path)
 }
 
-/// Returns the recorded original of an entry, or else its own path.
-pub(crate) fn of_entry(entry: &Entry) -> Vec<u8> {
-    recorded_of(entry).unwrap_or_else(|| entry_path(&entry.location.ancestors, &entry.location.name))
+/// Returns whether moves to a trash of `bucket` are recorded.
+pub(crate) fn is_recorded(tx: &Tx<'_>, bucket: &BucketRow) -> bool {
+    bucket.layout() == Layout::FileSystemOptimized && records_moves(tx.stamp.layout)
 }
 
-/// Returns the record of `source` after a move into the directory with `ancestors`. It is empty unless that is a
-/// checkpoint or is in one.
-///
-/// # Errors
-/// `InvalidPath` if that directory is a deleted one from which `source` does not come.
+/// Returns the innermost directory that contains `directory` and `path`.
+fn common_directory<'p>(directory: &'p [u8], path: &[u8]) -> &'p [u8] {
+    let shared = directory.iter().zip(path).take_while(|(one, other)| one == other).count();
+    &directory[..directory[..shared].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
+}
+
+/// Returns the record that `source` needs after a move to `to`, and updates those of the deleted directories there. It
+/// needs none outside a checkpoint, or if its original follows from theirs.
 pub(crate) fn record(
-    tx: &Tx<'_>,
+    tx: &mut Tx<'_>,
     bucket: &BucketRow,
     source: &Entry,
-    ancestors: &[Arc<Directory>],
-) -> Result<Bytes, Error> {
-    if bucket.layout() != Layout::FileSystemOptimized || !records_moves(tx.stamp.layout) {
-        return Ok(Bytes::new());
+    to: &EntryLocation,
+) -> Result<Option<Box<DeletionRow>>, CoreError> {
+    if !is_recorded(tx, bucket) {
+        return Ok(None);
     }
-    let directory = entry_path(ancestors, b"");
+    let directory = entry_path(&to.ancestors, b"");
     if TrashPath::parse(&directory).is_none_or(|trash| trash.typed.is_none()) {
-        return Ok(Bytes::new());
+        return Ok(None);
     }
-    let original = of_entry(source);
-    if !can_contain(recorded_path(&directory, ancestors.iter().map(|it| &it.row)).as_deref(), &original) {
-        let directory = String::from_utf8_lossy(&directory);
-        let text = format!("cannot move an entry into `{directory}`, which was deleted from another place");
-        return Err(Error::new(ErrorCode::InvalidPath, text));
+    let own = recorded_in(source).unwrap_or_else(|| Recorded {
+        path: entry_path(&source.location.ancestors, &source.location.name),
+        records: Vec::new(),
+    });
+    let inherited = own.marked().filter(|_| source.row.is_subdirectory()).cloned().unwrap_or_default();
+    let mut record = DeletionRow { path: Bytes::copy_from_slice(&own.path), parent_mark: 0, ..inherited };
+    let Some(parent) = recorded_at(&directory, to.ancestors.iter().map(|it| &it.row)) else {
+        return Ok(Some(Box::new(record)));
+    };
+    let follows = own.path == [&parent.path[..], &entry_path(&[], &to.name)].concat();
+    if follows && record.mark == 0 && parent.marked().is_none() && !parent.was_in_trash() {
+        return Ok(None);
     }
-    Ok(original.into())
+    for (index, old) in parent.records {
+        let (mark, region) = if old.mark == 0 { (tx.stamp.sequence, &old.path) } else { (old.mark, &old.region) };
+        let new = DeletionRow { mark, region: region.slice_ref(common_directory(region, own.region())), ..old.clone() };
+        if new != *old {
+            let (id, directory) = (BucketId(bucket.id), &to.ancestors[index]);
+            let row = KeyRow { deletion: Some(Box::new(new)), ..tx.supersede(id, &directory.name, &directory.row)? };
+            tx.put_row(id, &directory.name, &row)?;
+        }
+        record.parent_mark = mark;
+    }
+    Ok(Some(Box::new(record)))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ozone_common::ErrorCode;
 use ozone_iam::{Original, TrashPath};
 use ozone_proto::om::v1 as om;
 
@@ -40,7 +41,11 @@ impl Lake {
             self.put(&format!("{parent}/"));
         }
         let rename = Rename::unconditional(self.address.clone(), name(from.as_bytes()), name(to.as_bytes()), false);
-        let _outcome = self.fixture.run(Command::Rename(rename));
+        let is_possible =
+            self.entries().iter().any(|(path, _)| path.trim_end_matches('/') == from.trim_end_matches('/'));
+        // Only its source or a name in use can stop a move.
+        let outcome = self.fixture.run(Command::Rename(rename));
+        assert!(!is_possible || outcome.err() != Some(ErrorCode::InvalidPath), "{from} to {to}");
     }
 
     fn entries(&mut self) -> Vec<(String, u64)> {
@@ -55,7 +60,8 @@ impl Lake {
         let (path, checkpoint) = (self.path(), self.pick(&CHECKPOINTS));
         let typed = self.pick(&["", "vol/buc/", "any/link/", "a/"]);
         let suffix = self.pick(&["", "", "7", "1800000000000"]);
-        match self.fixture.random_below(10) {
+        let directories = Vec::from_iter(trashed.iter().copied().filter(|path| path.ends_with('/')));
+        match self.fixture.random_below(14) {
             0..=3 => self.put(&path),
             4 | 5 => {
                 let path = name(self.pick(&[&path[..], &path, &path, "user/bob"]).as_bytes());
@@ -68,10 +74,10 @@ impl Lake {
             7 => self.rename(checkpoint, &checkpoint.replace("Current", &format!("27{number:010}"))),
             _ if trashed.is_empty() => {}
             8 => self.rename(self.pick(&trashed), &format!("{checkpoint}{typed}{path}{suffix}")),
-            _ => {
-                let from = self.pick(&trashed);
-                self.rename(from, &format!("{}/restored{number}", self.pick(&NAMES)));
-            }
+            9 | 10 => self.rename(self.pick(&trashed), &format!("{}/restored{number}", self.pick(&NAMES))),
+            _ if directories.is_empty() => {}
+            11 => self.rename(self.pick(&trashed), &format!("{}{path}", self.pick(&directories))),
+            _ => self.rename(&path, &format!("{}{}", self.pick(&directories), self.pick(&NAMES))),
         }
     }
 }
@@ -98,10 +104,16 @@ fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
                 }
                 let view = lake.fixture.view();
                 let bucket = find_bucket(&view, &lake.address).unwrap();
-                let found = original::of(&view, (&lake.address, &bucket), path.as_bytes(), |_| false).unwrap();
-                let expected = Original { path: last_paths[&inode].clone().into(), alternatives: None };
-                let shown = found.as_ref().map(|it| String::from_utf8_lossy(&it.path));
-                assert!(found == Some(expected), "seed {seed}: {path} was {}, not {shown:?}", last_paths[&inode]);
+                let original_of = |path: &str| {
+                    original::of(&view, (&lake.address, &bucket), path.as_bytes(), |_| false).unwrap().unwrap()
+                };
+                let (found, last) = (original_of(&path), last_paths[&inode].as_bytes());
+                let expected = Original { path: last.into(), alternatives: None, region: last.into() };
+                let shown = found.path.escape_ascii();
+                assert!(found == expected, "seed {seed}: {path} was {}, not {shown}", last_paths[&inode]);
+                for directory in path.match_indices('/').map(|(end, _)| &path[..=end]).filter(|it| is_deleted(it)) {
+                    assert!(last.starts_with(&original_of(directory).region), "seed {seed}: {path} in {directory}");
+                }
                 checked += 1;
             }
         }
@@ -109,18 +121,28 @@ fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
     assert!(checked > 1000, "{checked}");
 }
 
-/// Hadoop's shell adds a time to the name of a directory if a deleted file has that name.
 #[test]
-fn a_deleted_directory_takes_a_file_whose_parent_has_a_suffix() {
+fn a_deleted_directory_widens_its_region_only_as_far_as_its_arrivals_need() {
     let mut lake = Lake { fixture: CoreFixture::new(1), address: address(&("vol".into(), "buc".into())) };
     lake.fixture.run(Command::CreateBucket(bucket(lake.address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
-    let trash = "user/bob/.Trash/Current/out";
-    lake.put("out/x");
-    lake.rename("out", trash);
-    for (from, is_moved) in [("out/x/part", true), ("out/y/other", false)] {
-        let to = format!("{trash}/x1799400000000/{}", &from[6..]);
+    let trash = "user/bob/.Trash/Current/job/out/";
+    lake.put("job/out/x");
+    lake.rename("job/out", trash);
+    for (from, to, region) in [
+        ("job/out/y", "y", "job/out/"),
+        // Hadoop's shell adds a time to the name of a directory if a deleted file has that name.
+        ("job/out/x/part", "x1799400000000/part", "job/out/"),
+        ("job/outer/z", "z", "job/"),
+        ("other", "other", ""),
+    ] {
+        let to = format!("{trash}{to}");
         lake.put(from);
         lake.rename(from, &to);
-        assert_eq!(lake.entries().iter().any(|(path, _)| *path == to), is_moved, "{from}");
+        assert!(lake.entries().iter().any(|(path, _)| *path == to), "{from}");
+        let view = lake.fixture.view();
+        let bucket = find_bucket(&view, &lake.address).unwrap();
+        let of =
+            |path: &str| original::of(&view, (&lake.address, &bucket), path.as_bytes(), |_| false).unwrap().unwrap();
+        assert_eq!((of(&to).path, of(trash).region), (from.into(), region.into()));
     }
 }

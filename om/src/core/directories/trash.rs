@@ -18,7 +18,7 @@ use ozone_common::name::{BucketName, KeyName, PURGED_HOME, VolumeName, trash_hom
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::GroupTime;
-use ozone_iam::{TRASH_SUFFIX_DIGITS, TrashPath};
+use ozone_iam::TrashPath;
 use ozone_kvstore::{Direction, Read};
 
 use super::inherit::{self, NewAttributes, NewEntry};
@@ -147,17 +147,14 @@ pub(crate) fn move_to_trash(
     let mut target = [&own_trash, directory.as_bytes(), b"/"].concat();
     let mut parts = path.split(|byte| *byte == b'/').peekable();
     let mut is_unique = false;
-    let checkpoint_length = target.len();
     while let Some(part) = parts.next() {
         target.extend_from_slice(part);
         // Append a suffix to the first component that conflicts: either the last component already exists, or an
-        // earlier one is a file or was deleted from another place.
+        // earlier one is a file.
         if !is_unique {
             let existing = find_file_or_directory(tx.view, bucket, &target, None)?;
             is_unique = match existing {
-                Some(existing) if parts.peek().is_some() && is_parent(&existing.row, &target[checkpoint_length..]) => {
-                    false
-                }
+                Some(existing) if parts.peek().is_some() && existing.row.is_subdirectory() => false,
                 Some(_) => {
                     target = with_unused_suffix(tx, bucket, &target)?;
                     true
@@ -181,21 +178,16 @@ pub(crate) fn move_to_trash(
     if existing.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }
-    let original_path = original::record(tx, bucket, source, &location.ancestors)?;
-    tx.move_entry(BucketId(bucket.id), source, location, Arrival { renamed_by: 0, original_path })?;
+    let deletion = original::record(tx, bucket, source, &location)?;
+    tx.move_entry(BucketId(bucket.id), source, location, Arrival { renamed_by: 0, deletion })?;
     Ok(target)
-}
-
-/// Returns whether an entry in the trash can take the entries that are deleted from the directory at `path`.
-fn is_parent(row: &KeyRow, path: &[u8]) -> bool {
-    row.is_subdirectory() && row.original_path.strip_suffix(b"/").is_none_or(|original| original == path)
 }
 
 /// Appends a time in milliseconds to `path`, as Hadoop does.
 fn with_unused_suffix(tx: &Tx<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Vec<u8>, CoreError> {
     // Commands can share a time, or have an earlier one than their predecessors.
     for ms in (tx.stamp.now_ms..).take(SUFFIXES_MAX) {
-        let candidate = [path, format!("{ms:0TRASH_SUFFIX_DIGITS$}").as_bytes()].concat();
+        let candidate = [path, format!("{ms:013}").as_bytes()].concat();
         if find_file_or_directory(tx.view, bucket, &candidate, None)?.is_none() {
             return Ok(candidate);
         }

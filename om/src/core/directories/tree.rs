@@ -2,7 +2,6 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
@@ -32,7 +31,7 @@ use crate::migrate;
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, DeletionRow, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::UsageRow;
 use crate::tables::{decode, encode, inode};
@@ -155,11 +154,18 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
 
 /// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
 pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> {
-    rename_with(tx, rename, None)
+    rename_with(tx, rename, Record::New)
 }
 
-/// Like [`rename`]. A restore passes the [`KeyRow::original_path`] that the entry had at its destination.
-pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, restored: Option<&Bytes>) -> Result<Op, CoreError> {
+/// The [`KeyRow::deletion`] of a renamed entry.
+pub(crate) enum Record {
+    /// The record of this move, if it leads into a trash.
+    New,
+    /// The record that the entry had at its destination, to which a restore takes it back.
+    Restored(Option<Box<DeletionRow>>),
+}
+
+pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, record: Record) -> Result<Op, CoreError> {
     let Rename { address, from, to, replace, key_only, if_from, if_to, call_id } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -213,13 +219,17 @@ pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, restored: Option<&By
     if in_trash.is_some() {
         tx.require_no_snapshots(id, &source.row)?;
     }
-    let original_path = restored.cloned().map_or_else(|| original::record(tx, &bucket, &source, &ancestors), Ok)?;
     tx.check_contents((address, &bucket, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
-    let lacks_record =
-        restored.is_none() && original_path.is_empty() && in_trash.is_some_and(|trash| trash.is_deleted_entry());
-    let arrival = Arrival { renamed_by: *call_id, original_path };
-    tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, arrival)?;
+    let location = EntryLocation { name: target, ancestors };
+    let lacks_record = matches!(record, Record::New)
+        && !original::is_recorded(tx, &bucket)
+        && in_trash.is_some_and(|trash| trash.is_deleted_entry());
+    let deletion = match record {
+        Record::New => original::record(tx, &bucket, &source, &location)?,
+        Record::Restored(deletion) => deletion,
+    };
+    tx.move_entry(id, &source, location, Arrival { renamed_by: *call_id, deletion })?;
     if lacks_record {
         migrate::note_trash_link(tx, address)?;
     }
@@ -230,7 +240,7 @@ pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, restored: Option<&By
 #[derive(Default)]
 pub(crate) struct Arrival {
     pub renamed_by: u64,
-    pub original_path: Bytes,
+    pub deletion: Option<Box<DeletionRow>>,
 }
 
 impl Tx<'_> {
@@ -240,7 +250,7 @@ impl Tx<'_> {
         id: BucketId,
         source: &Entry,
         to: EntryLocation,
-        Arrival { renamed_by, original_path }: Arrival,
+        Arrival { renamed_by, deletion }: Arrival,
     ) -> Result<(), CoreError> {
         let is_directory = source.row.is_subdirectory();
         // As in HDFS, the new parent is at least as new as the entry, even if the entry's time was set to the future.
@@ -260,7 +270,7 @@ impl Tx<'_> {
         let row = KeyRow {
             since: self.stamp.sequence,
             renamed_by,
-            original_path,
+            deletion,
             // Under its new name, the key is not the copy of anything.
             foreign_id: String::new(),
             ..self.supersede(id, &source.location.name, &source.row)?
@@ -377,12 +387,12 @@ pub(crate) fn put_directory_marker(
     existing: Option<KeyRow>,
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
-    let KeyRow { directory, owner, acl, attributes, original_path, .. } = match &existing {
+    let KeyRow { directory, owner, acl, attributes, deletion, .. } = match &existing {
         None => tx.new_directory(bucket, (&location.ancestors, &location.name), None)?,
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);
-    let row = KeyRow { directory, owner, acl, attributes, original_path, ..marker };
+    let row = KeyRow { directory, owner, acl, attributes, deletion, ..marker };
     match &existing {
         None => tx.create_entry(id, location, &row)?,
         Some(before) => {

@@ -222,9 +222,9 @@ impl Target {
             let reason = "the key must be an inline value, and the data an inline value that begins with it";
             return Err(self.cannot_append(ErrorCode::InvalidArgument, reason));
         }
-        let KeyRow { owner, acl, attributes, content_type, meta, original_path, .. } = old.clone();
+        let KeyRow { owner, acl, attributes, content_type, meta, deletion, .. } = old.clone();
         let data = written.into_row(tx, &self.bucket)?;
-        let mut row = KeyRow { owner, acl, attributes, content_type, meta, original_path, ..data };
+        let mut row = KeyRow { owner, acl, attributes, content_type, meta, deletion, ..data };
         row.set_target(old.target().unwrap_or_else(|| row.replication()));
         tx.put_version(&self.bucket, &location, Some(&old), row.clone())?;
         self.report_append(tx, &row)

@@ -21,7 +21,7 @@ use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, DeletionRow, KeyRow};
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
 
@@ -159,7 +159,7 @@ impl<'a, 't> Applier<'a, 't> {
         }
         match &self.change.kind {
             Kind::Skip { cause, .. } => Err(skipped(cause)),
-            Kind::Move { before, original_path, .. } => self.move_back(before, original_path),
+            Kind::Move { before, deletion, .. } => self.move_back(before, deletion.clone()),
             Kind::Put { source, before: None } => self.create(source),
             Kind::Update { source, before } if self.change.path.is_empty() => self.update_root(&source.row, before),
             Kind::Update { source, before } if !self.restore.is_versioned() => self.update(source, before),
@@ -310,7 +310,7 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.put_row(id, &location.name, &row)
     }
 
-    fn move_back(&mut self, before: &Side, original_path: &Bytes) -> Result<(), CoreError> {
+    fn move_back(&mut self, before: &Side, deletion: Option<Box<DeletionRow>>) -> Result<(), CoreError> {
         let (view, restore) = (self.tx.view, self.restore);
         let is_same =
             key::get(view, restore.bucket_id(), &before.name)?.is_some_and(|it| is_unchanged(&it, &before.row));
@@ -326,6 +326,6 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.caller = self.checks.rename(from.clone())?;
         self.vacant_location()?;
         let rename = Rename::unconditional(restore.address.clone(), KeyName::new(from)?, self.key()?, false);
-        tree::rename_with(self.tx, &rename, Some(original_path)).map(drop)
+        tree::rename_with(self.tx, &rename, tree::Record::Restored(deletion)).map(drop)
     }
 }

@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 use super::Restore;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
-use crate::tables::key::{KeyRow, MetaRow};
+use crate::tables::key::{DeletionRow, KeyRow, MetaRow};
 
 /// A change of one path.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub(super) enum Kind {
         before: Side,
         from: Bytes,
         /// What the source's row records about its move to the trash.
-        original_path: Bytes,
+        deletion: Option<Box<DeletionRow>>,
     },
     /// Creates a file or directory, or replaces a file.
     Put {
@@ -173,7 +173,7 @@ impl Restore {
             owner,
             acl,
             attributes,
-            original_path: source.original_path,
+            deletion: source.deletion,
             ..data
         }
     }

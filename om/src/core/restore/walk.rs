@@ -325,7 +325,7 @@ impl<'a> Walk<'a> {
             Stage::Move => frame.origin.as_ref().zip(before.as_ref()).map(|((from, _), before)| Kind::Move {
                 before: before.clone(),
                 from: from.clone().into(),
-                original_path: source.as_ref().map(|it| it.row.original_path.clone()).unwrap_or_default(),
+                deletion: source.as_ref().and_then(|it| it.row.deletion.clone()),
             }),
             Stage::Clear => {
                 return Ok(file(before).filter(|_| directory(source).is_some()).map(|it| (delete(it), false)));

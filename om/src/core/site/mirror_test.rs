@@ -45,7 +45,7 @@ impl TestSite {
             let time = times::time_and_child_count(&view, site.id, &name, &row, as_of).unwrap();
             let content = value::get(&view, site.id, &row).unwrap().unwrap_or_default().0;
             let metadata =
-                (time, row.backdated_from_ms, row.original_path, row.owner, row.attributes, row.acl, row.implicit);
+                (time, row.backdated_from_ms, row.deletion, row.owner, row.attributes, row.acl, row.implicit);
             tree.insert(path, (content, format!("{metadata:?}")));
         }
         tree
@@ -57,7 +57,7 @@ impl TestSite {
             let directories = Vec::from_iter(paths.iter().filter(|path| path.last().is_none_or(|last| *last == b'/')));
             let new = [directories[pick(directories.len())], ["a", "b", "a.b", "c"][pick(4)].as_bytes()].concat();
             let (old, mode) = (paths[pick(paths.len())].clone(), Some(pick(0o777) as u32));
-            let command = match pick(if old.is_empty() { 6 } else { 14 }) {
+            let command = match pick(if old.is_empty() { 6 } else { 16 }) {
                 0..3 => Command::CommitKey(put(data(), &new, "bob", pick(1 << 20).to_string())),
                 3 => Command::CommitKey(put(data(), &[&new[..], b"/a"].concat(), "carol", pick(1 << 20).to_string())),
                 4 => directory(data(), &new),
@@ -74,6 +74,10 @@ impl TestSite {
                 }
                 7 => remove(&old),
                 8 => delete(data(), &old),
+                9 | 10 => {
+                    let (address, path) = (data(), name(&old));
+                    Command::DeletePath { address, path, recursive: true, to_trash: true, if_closed_at: 0 }
+                }
                 _ => rename(&old, &new),
             };
             // Many commands are invalid for the paths that they get.

@@ -21,7 +21,7 @@ use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::{directory_path, journal, row_at};
 use crate::core::snapshots::moves::{Interval, Moves};
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, DeletionRow, KeyRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
@@ -156,7 +156,10 @@ impl Page<'_> {
             acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
             is_implicit: row.implicit,
             backdated_from_ms: row.backdated_from_ms,
-            original_path: row.original_path.clone(),
+            deletion: row.deletion.clone().map(|row| {
+                let DeletionRow { path, mark, parent_mark, region } = *row;
+                om::Deletion { path, mark, parent_mark, region }
+            }),
         };
         self.push(entry);
         Ok(())

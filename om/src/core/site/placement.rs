@@ -68,7 +68,7 @@ impl Wanted {
         KeyRow {
             modified_ms: new.modified_ms,
             backdated_from_ms: new.backdated_from_ms,
-            original_path: new.original_path.clone(),
+            deletion: new.deletion.clone(),
             owner: if new.owner == bucket.owner { String::new() } else { new.owner.clone() },
             implicit: new.implicit && old.is_subdirectory(),
             lease: 0,

@@ -421,7 +421,7 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         renamed_by: 0,
         foreign_id: String::new(),
         copied_key_crc32c: None,
-        original_path: Bytes::new(),
+        deletion: None,
         skip_to: None,
         expiry_day: 0,
         entries_changed_ms: 0,

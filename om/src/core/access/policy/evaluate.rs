@@ -7,7 +7,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::{
-    Action, BucketAccess, Observer, Original, Policy, Statements, TrashPath, Verdict, allow_both, is_federated_name,
+    Action, BucketAccess, Observer, Original, Policy, Statements, TrashPath, Verdict, is_federated_name,
     may_contain_trash,
 };
 use ozone_kvstore::Read;
@@ -15,6 +15,7 @@ use ozone_kvstore::Read;
 use super::bucket_cache::BucketRulesCache;
 use super::context::Conditions;
 use super::needs::{Need, Needs, Scope, Target};
+use crate::core::access::share::{Undo, widest_written};
 use crate::core::access::{Subject, TREE_PATHS_MAX};
 use crate::core::buckets::link;
 use crate::core::command::Address;
@@ -196,9 +197,7 @@ impl<'a> Evaluator<'a> {
             return Ok(false);
         }
         let original = self.original(Action::DeleteObject, path)?;
-        let directory = [original.as_ref().map_or(path, |original| &original.path), b"/"].concat();
-        let is_shared = |name| rules.share_for(Action::DeleteObject, name).is_some();
-        Ok(is_shared(&directory) || is_shared(&directory[..directory.len() - 1]))
+        Ok(widest_written(rules.shares(), original.as_ref().map_or(path, |original| &original.path)).is_some())
     }
 
     /// See [`ozone_iam::Evaluator::needs_allow`].
@@ -380,6 +379,19 @@ impl<'a> Evaluator<'a> {
         }
     }
 
+    /// Returns whether the request gives the caller's own file another name in its directory, and a share lets her write
+    /// it. Hadoop's clients upload under a temporary name, so that needs no permission to read.
+    fn renames_own_upload(&self, path: &[u8], row: &KeyRow) -> bool {
+        let Some((_, to)) = self.needs.rename() else { return false };
+        let rules = self.rules();
+        let directory = |path| <[u8]>::rsplitn(path, 2, |byte| *byte == b'/').nth(1);
+        row.has_mode()
+            && !row.is_directory()
+            && directory(path) == directory(to)
+            && rules.is_caller(&row.owner)
+            && rules.share_for(Action::PutObject, path).is_some()
+    }
+
     /// Decides the action for the entry at `from` and all entries below it, as if they were at `to`.
     fn tree(&self, bucket: &BucketRow, need: &Need, from: &[u8], to: &[u8]) -> Result<Verdict, CoreError> {
         let action = need.0;
@@ -387,13 +399,18 @@ impl<'a> Evaluator<'a> {
         let top = canonical(bucket, to, row.as_ref());
         let is_source = action != Action::PutObject;
         let verdict = self.decide(action, Query::key(&top, row.as_ref().filter(|_| is_source)))?;
+        if matches!(verdict, Verdict::Unmatched | Verdict::Undecided)
+            && row.as_ref().is_some_and(|row| action == Action::GetObject && self.renames_own_upload(&top, row))
+        {
+            return Ok(Verdict::Allowed);
+        }
         let directory = DirectoryId(row.map_or(0, |row| row.directory));
         if directory.get() == 0 || matches!(verdict, Verdict::Denied(_)) {
             return Ok(verdict);
         }
         let has_trash = is_source && may_contain_trash(&top);
         let original = self.original(action, &top)?;
-        let region = original.as_ref().map_or(&b""[..], Original::region);
+        let region = original.as_ref().map_or(&b""[..], |original| &original.region);
         let rules = self.rules();
         let context = self.conditions(Query::default());
         let is_uniform_for = |action, selection| {
@@ -502,17 +519,10 @@ impl<'a> Evaluator<'a> {
     fn is_undo(&self, action: Action, query: Query<'_>, original: Option<&Original>) -> bool {
         let rules = self.rules();
         let path = query.key.or(query.listing.map(|(prefix, _)| prefix)).filter(|_| rules.scope.has_directories);
-        let Some(trash) = path.and_then(TrashPath::parse).filter(|trash| rules.is_deleter(trash)) else { return false };
-        match (action, original.and_then(Original::recorded), trash.typed) {
-            (Action::GetObject | Action::ListBucket | Action::DeleteObject, Some(original), _) => {
-                allow_both(rules.shares(), |share| share.covers(original))
-            }
-            (Action::ListBucket, None, typed) if query.listing.is_some_and(|(_, delimiter)| delimiter == b"/") => {
-                allow_both(rules.shares(), |share| {
-                    typed.is_none_or(|typed| share.is_within(typed) || share.covers(typed))
-                })
-            }
-            _ => false,
+        match path.and_then(|path| Undo::at(path, original, rules.shares(), |trash| rules.is_deleter(trash))) {
+            Some(Undo::Entry) => matches!(action, Action::GetObject | Action::ListBucket | Action::DeleteObject),
+            Some(Undo::Way) => action == Action::ListBucket && query.listing.is_some_and(|(_, it)| it == b"/"),
+            None => false,
         }
     }
 

@@ -21,6 +21,7 @@ pub use self::context::Change;
 pub(crate) use self::evaluate::Evaluator;
 pub use self::needs::{Need, Needs, Scope, Target};
 use super::Subject;
+use crate::core::command::Address;
 use crate::core::directories::original::may_be_in_trash;
 use crate::core::{CoreError, NamespaceView};
 
@@ -31,7 +32,8 @@ pub(crate) enum Standard {
     DenyOnly,
     /// In addition, a user with identity policies needs an `Allow`.
     NeedsAllow,
-    /// An S3 gateway has applied the rules to the request's own paths. Only the OM knows the originals in the trash.
+    /// An S3 gateway has applied the rules to the request's own paths. Only the OM knows the originals in the trash,
+    /// and the locations of a table.
     OriginalsOnly,
 }
 
@@ -88,6 +90,30 @@ impl Policies {
     /// Returns whether there is nothing to check.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// Returns the check of other actions of the same user, in a request that meets all conditions on its form.
+    pub(super) fn for_other(&self, address: &Address, grants: Vec<Need>) -> Self {
+        Self(self.0.as_ref().map(|check| {
+            let change = Change { stores_no_data: true, ..Change::default() };
+            Arc::new(Check {
+                needs: Needs { grants, change, ..Needs::new(Scope::Bucket(address.clone())) },
+                subject: Subject { is_delegated: true, ..check.subject.clone() },
+                buckets: check.buckets.clone(),
+                standard: if self.are_at_gateway() { Standard::NeedsAllow } else { check.standard },
+            })
+        }))
+    }
+
+    /// Returns the [`Change::label`] of the request.
+    pub(super) fn new_label(&self) -> Option<&str> {
+        self.0.as_ref()?.needs.change.label.as_deref()
+    }
+
+    /// Returns the number of a batch's keys that `selects` accepts.
+    pub(super) fn items_with(&self, selects: fn(&[u8]) -> bool) -> usize {
+        let items = self.0.iter().flat_map(|check| &check.needs.items);
+        items.filter(|needs| needs.iter().any(|(_, target)| selects(target.path()))).count()
     }
 
     /// Evaluates the request, or the key of a batch whose index is `item`.
@@ -204,7 +230,7 @@ impl Check {
 
     /// If the request is a rename, returns the path at which a share allows it.
     fn shared_side(&self, evaluator: &Evaluator<'_>) -> Result<Option<Bytes>, CoreError> {
-        let Some((_, Target::MovedTree(from, to))) = self.needs.grants.last() else { return Ok(None) };
+        let Some((from, to)) = self.needs.rename() else { return Ok(None) };
         for path in [from, to] {
             if evaluator.is_shared_for_writing(path)? {
                 let needs = Vec::from_iter(self.needs.grants.iter().filter(|(_, it)| it.path() == path).cloned());

@@ -125,6 +125,14 @@ impl Needs {
         self.grants.iter().chain(&self.vetoes).chain(self.items.iter().flatten())
     }
 
+    /// Returns the source and the destination, if the request is a rename.
+    pub fn rename(&self) -> Option<(&Bytes, &Bytes)> {
+        match self.grants.last()? {
+            (_, Target::MovedTree(from, to)) => Some((from, to)),
+            _ => None,
+        }
+    }
+
     /// Fails if a path is too long to be matched against policies.
     pub fn check_lengths(&self) -> Result<(), Error> {
         match self.all().map(|(_, target)| target.text_length()).find(|length| *length > TEXT_LENGTH_MAX) {

@@ -246,7 +246,7 @@ impl<'a> Ranger<'a> {
             self.call.failure.lock().get_or_insert(error);
             None
         });
-        let region = original.map(|original| original.region().to_vec()).unwrap_or_default();
+        let region = original.map(|original| original.region).unwrap_or_default();
         others.extend((!region.is_empty()).then(|| path.into_owned()));
         (region, others)
     }
