@@ -16,7 +16,7 @@ use crate::names::key_of;
 use crate::namespaces;
 use crate::pointer::Pointer;
 use crate::table::{Requirement, Table};
-use crate::warehouse::{ATTEMPTS_MAX, Change, Condition, Warehouse, Write, has_won, new_uuid, too_contended};
+use crate::warehouse::{ATTEMPTS_MAX, Condition, Warehouse, Write, has_won, new_uuid, too_contended};
 
 const FILE_SUFFIX: &str = ".metadata.json";
 /// A staged table has this property if its locations are empty. They no longer are at its commit, which repeats it.
@@ -147,9 +147,6 @@ impl<W: Warehouse> Entry<'_, W> {
         if let Some(old) = old.as_ref().filter(|old| old.kind != self.kind || overwrite != Some(true)) {
             return Err(self.taken(old.kind));
         }
-        if let Some(old) = &old {
-            self.check_locations(&old.locations, Change::Write).await?;
-        }
         let stored = self.file(&metadata_location).await?;
         let is_compressed = is_compressed(&stored.data);
         let _buffer = self.warehouse.reserve(if is_compressed { 2 * DOCUMENT_MAX } else { 0 }).await?;
@@ -206,12 +203,7 @@ impl<W: Warehouse> Entry<'_, W> {
                 return respond(json!({}), &old, &file.data);
             }
             let (is_cleanup, previous) = (updates.iter().all(M::is_cleanup), Some(&*old.metadata_location));
-            let location = metadata.location().trim_end_matches('/').to_owned();
             let expired = metadata.update(updates, previous, self.warehouse.now_ms())?;
-            // Usually, writing the new file proves the permission.
-            if !is_below(&metadata_directory(&metadata), &location) {
-                self.check_locations(&[location].into(), Change::Write).await?;
-            }
             let new = self.describe(&metadata, Some(&old), &BTreeSet::new()).await?;
             let (new, file) = self.write(&metadata, (new, previous), is_cleanup).await?;
             if has_won(self.settle(&new, self.replace(&old, &new, is_cleanup).await).await)? {

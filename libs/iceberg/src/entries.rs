@@ -10,7 +10,7 @@ use crate::names::{Identifier, key_of};
 use crate::namespaces;
 use crate::pointer::Pointer;
 use crate::table::Table;
-use crate::warehouse::{ATTEMPTS_MAX, Change, Object, Warehouse, too_contended};
+use crate::warehouse::{ATTEMPTS_MAX, Object, Warehouse, too_contended};
 
 /// LIMIT: pointers that one request reads at once.
 pub(crate) const READS_MAX: usize = 16;
@@ -99,8 +99,6 @@ impl<W: Warehouse> Entry<'_, W> {
         from.check().and(to.check())?;
         for _ in 0..ATTEMPTS_MAX {
             let pointer = self.pointer().await?;
-            self.check_locations(&pointer.locations, Change::Delete).await?;
-            self.check_locations(&pointer.locations, Change::Write).await?;
             match self.warehouse.rename(&from.pointer(), &pointer.etag, &to.pointer()).await {
                 Err(Error { kind: ErrorKind::CommitFailed, .. }) => {}
                 Err(Error { kind: ErrorKind::NoSuchNamespace, .. }) => return Err(namespaces::missing(&to.namespace)),

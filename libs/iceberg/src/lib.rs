@@ -31,6 +31,7 @@ mod warehouse;
 
 pub use document::DOCUMENT_MAX;
 pub use error::{Error, ErrorKind, Result};
+pub use pointer::LABELLED;
 pub use restore::{StoredTable, TableName};
 pub use route::{Call, Route, config};
-pub use warehouse::{Change, Condition, Listed, Object, Page, Properties, Warehouse, Write};
+pub use warehouse::{Condition, Listed, Object, Page, Properties, Warehouse, Write};

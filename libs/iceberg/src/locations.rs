@@ -15,7 +15,7 @@ use crate::metadata::{Kind, Metadata};
 use crate::names::{Identifier, ROOT, key_of, path_of};
 use crate::pointer::{Footprint, LOCATIONS_MAX, Pointer};
 use crate::table::Table;
-use crate::warehouse::{ATTEMPTS_MAX, Change, Listed, Page, Properties, Warehouse, has_won, too_contended};
+use crate::warehouse::{ATTEMPTS_MAX, Listed, Page, Properties, Warehouse, has_won, too_contended};
 
 pub(crate) const METADATA_PATH: &str = "write.metadata.path";
 pub(crate) const GC_ENABLED: &str = "gc.enabled";
@@ -266,23 +266,11 @@ impl<W: Warehouse> Entry<'_, W> {
         )))
     }
 
-    /// Fails unless the caller may make `change` in all of `locations`. Otherwise a restriction on a table's files
-    /// would not protect the table.
-    pub async fn check_locations(&self, locations: &BTreeSet<String>, change: Change) -> Result<()> {
-        let paths = locations.iter().take(LOCATIONS_MAX).map(|url| path_of(self.warehouse.name(), url));
-        // No rule of this bucket protects another location, and such an entry must remain removable.
-        for directory in Vec::from_iter(paths.flatten().map(|path| format!("{path}/"))) {
-            self.warehouse.check_permission(&directory, change).await?;
-        }
-        Ok(())
-    }
-
     /// Drops the table or view, and if `purges`, moves its files to the trash.
     pub async fn remove(&self, purges: bool) -> Result<()> {
         let id = self.id;
         for _ in 0..ATTEMPTS_MAX {
             let pointer = self.pointer().await?;
-            self.check_locations(&pointer.locations, Change::Delete).await?;
             let paths = if purges { self.purged_paths(&pointer).await? } else { Vec::new() };
             for path in &paths {
                 self.warehouse.check_removal(&format!("{path}/")).await?;

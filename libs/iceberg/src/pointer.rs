@@ -12,8 +12,10 @@ use crate::metadata::Kind;
 pub(crate) const LOCATIONS_MAX: usize = 8;
 /// LIMIT: bytes in a pointer.
 pub(crate) const POINTER_MAX: usize = 16 << 10;
-/// LIMIT: bytes in a label.
-const LABEL_MAX: usize = 1024;
+/// LIMIT: bytes in a label. A content type has at most 4 KiB.
+const LABEL_MAX: usize = 4000;
+/// A label follows this text in its key's content type, which the OM stores and lists.
+pub const LABELLED: &str = "application/json; label=";
 /// The `own_location` of a table that has several.
 const ALL: &str = "*";
 

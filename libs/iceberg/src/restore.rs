@@ -1,10 +1,12 @@
-//! The keys that make up a table or view, for tools that restore one from a snapshot of the warehouse.
+//! The keys that make up a table or view, for the OM, which protects them, and for tools that restore them.
+
+use std::collections::BTreeSet;
 
 use crate::error::{Result, ensure, invalid};
 use crate::metadata::Kind;
 use crate::names::{Identifier, Namespace, ROOT, key_of, path_of};
 use crate::namespaces::PROPERTIES;
-use crate::pointer::{LOCATIONS_MAX, POINTER_MAX, Pointer};
+use crate::pointer::{Footprint, LABELLED, LOCATIONS_MAX, POINTER_MAX, Pointer};
 
 /// The name of a table or view, with its namespace.
 #[derive(Clone)]
@@ -65,12 +67,32 @@ impl std::fmt::Display for TableName {
     }
 }
 
+/// Leaves out a location that is not in the warehouse. The catalog serves no file there, and its entry must remain
+/// removable.
+fn directories(warehouse: &str, locations: &BTreeSet<String>) -> BTreeSet<String> {
+    let paths = locations.iter().take(LOCATIONS_MAX).filter_map(|url| path_of(warehouse, url).ok());
+    paths.map(|path| format!("{path}/")).collect()
+}
+
 /// A table or view, as its pointer describes it.
 pub struct StoredTable(Pointer);
 
 impl StoredTable {
     /// LIMIT: bytes in a pointer.
     pub const POINTER_MAX: usize = POINTER_MAX;
+    /// LIMIT: the locations of a table.
+    pub const LOCATIONS_MAX: usize = LOCATIONS_MAX;
+
+    /// Returns the [directories](Self::directories) that a pointer's content type names, or `None` if it has no label
+    /// with locations.
+    pub fn labelled_directories(warehouse: &str, content_type: &str) -> Option<BTreeSet<String>> {
+        Some(directories(warehouse, &Footprint::of_label(content_type.strip_prefix(LABELLED)?)?.1))
+    }
+
+    /// Returns the keys of its locations in the warehouse, which end in `/`.
+    pub fn directories(&self, warehouse: &str) -> BTreeSet<String> {
+        directories(warehouse, &self.0.locations)
+    }
 
     /// Parses a pointer.
     ///

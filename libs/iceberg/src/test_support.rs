@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::ErrorKind::*;
-use crate::{Call, Change, Condition, Listed, Object, Page, Properties, Result, Route, Warehouse, Write};
+use crate::{Call, Condition, Listed, Object, Page, Properties, Result, Route, Warehouse, Write};
 
 pub const TABLE: &str = "namespaces/n/tables/t";
 type Keys = BTreeMap<String, Bytes>;
@@ -151,10 +151,6 @@ impl Warehouse for Bucket {
     }
 
     async fn check_removal(&self, _: &str) -> Result<()> {
-        Ok(())
-    }
-
-    async fn check_permission(&self, _: &str, _: Change) -> Result<()> {
         Ok(())
     }
 

@@ -48,15 +48,6 @@ impl<'a> From<Condition<'a>> for Write<'a> {
     }
 }
 
-/// What a change of a table's entry does to its location.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
-    /// It has the effect of adding a metadata file.
-    Write,
-    /// It has the effect of deleting all files.
-    Delete,
-}
-
 /// A key in a listing.
 pub struct Listed {
     /// The part of the key that follows the listed directory. That of a directory ends with `/`, or is empty.
@@ -109,8 +100,6 @@ pub trait Warehouse: Sync {
     fn inspect(&self, key: &str) -> impl Future<Output = Result<Option<Object<Self::Reservation>>>> + Send;
     /// Fails if the caller cannot move a directory to the trash. Changes nothing.
     fn check_removal(&self, directory: &str) -> impl Future<Output = Result<()>> + Send;
-    /// Fails if the caller lacks the permission for `change` in a directory, which need not exist. Changes nothing.
-    fn check_permission(&self, directory: &str, change: Change) -> impl Future<Output = Result<()>> + Send;
     /// Moves a directory to the trash, or else deletes an empty one and fails with `NamespaceNotEmpty` for another.
     fn remove_directory(&self, directory: &str, to_trash: bool) -> impl Future<Output = Result<()>> + Send;
     /// Returns the settings and credentials with which an engine reaches only the keys below these paths.

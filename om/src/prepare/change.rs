@@ -63,7 +63,8 @@ impl Change {
         let Some(meta) = meta else { return self };
         let names = [STORAGE_CLASS_HEADER, "x-amz-website-redirect-location"].into_iter();
         let headers = names.filter_map(|name| Some((name, meta.headers.get(name)?.clone()))).collect();
-        Self { lock: meta.lock.unwrap_or_default(), acl: meta.acl.clone(), headers, ..self }
+        let label = meta.headers.get("content-type").filter(|it| it.starts_with(ozone_iceberg::LABELLED)).cloned();
+        Self { lock: meta.lock.unwrap_or_default(), acl: meta.acl.clone(), headers, label, ..self }
     }
 
     fn with_conditions(self, conditions: Option<&om::Conditions>) -> Self {

@@ -8,6 +8,7 @@
 //! ```
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -19,8 +20,8 @@ use ozone_iam::{
 };
 use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
 
-use crate::core::access::policy::{BucketRulesCache, Evaluator, Needs, Scope, Target};
-use crate::core::access::{self, Caller, Extent, Question, RequiredAccess, Rule, Subject};
+use crate::core::access::policy::{BucketRulesCache, Evaluator, Needs, Scope, Standard, Target};
+use crate::core::access::{self, Caller, Extent, Policies, Question, RequiredAccess, Rule, Subject};
 use crate::core::identity::acl::find_row;
 use crate::core::identity::policy;
 use crate::core::{CoreError, NamespaceView, Settings, encryption, find_bucket};
@@ -33,7 +34,7 @@ use crate::tables::setting;
 pub(crate) struct Probe<'a> {
     pub view: &'a NamespaceView<'a>,
     pub settings: Settings,
-    pub buckets: &'a BucketRulesCache,
+    pub buckets: &'a Arc<BucketRulesCache>,
     /// The requester as policies see it.
     pub subject: Subject,
     /// The requester as native ACLs and modes see it.
@@ -72,6 +73,18 @@ struct Outcome {
 impl Outcome {
     fn new(allowed: bool, rule: AccessRule) -> Self {
         Self { allowed, rule, detail: String::new() }
+    }
+}
+
+/// Returns the rule behind the OM's refusal under S3's rules, which concerns the files of an Iceberg table.
+fn refusing_policy(denial: &str) -> AccessRule {
+    let is = |reason| Verdict::Denied(reason).refusal().is_some_and(|text| denial.contains(text));
+    if is(Reason::BucketPolicy) {
+        AccessRule::BucketPolicy
+    } else if is(Reason::IdentityPolicy) {
+        AccessRule::IdentityPolicy
+    } else {
+        AccessRule::NoAllow
     }
 }
 
@@ -346,7 +359,9 @@ impl Probe<'_> {
 
     /// Returns the OM's decision on the gateway's call.
     fn decide(&self, gateway_authorized: bool, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
-        let mut caller = Caller { gateway_authorized, ..self.caller.clone() };
+        let needs = Needs::new(self.scope()?);
+        let policies = Policies::new(needs, self.subject.clone(), self.buckets, Standard::OriginalsOnly)?;
+        let mut caller = Caller { gateway_authorized, policies, ..self.caller.clone() };
         let decision =
             access::decide(self.view, &self.settings, &mut caller, Question::new(required, Extent::Limited))?;
         let denial = match decision.verdict {
@@ -354,6 +369,7 @@ impl Probe<'_> {
             verdict => verdict.err().map(|error| error.message),
         };
         let rule = match decision.rule {
+            Rule::S3 if let Some(text) = &denial => refusing_policy(text),
             Rule::Admin => AccessRule::Admin,
             Rule::VolumeAcl if denial.is_some() => AccessRule::VolumeAcl,
             Rule::S3 | Rule::VolumeAcl | Rule::NativeAcl => AccessRule::NativeAcl,

@@ -10,7 +10,7 @@ use ozone_rpc::session::IncomingCall;
 use super::{AccessService, Context, reply};
 use crate::config::Config;
 use crate::core::access::policy::{BucketRulesCache, Change, Needs, Standard};
-use crate::core::access::{Policies, Principal, RangerCall, RequiredAccess, Subject};
+use crate::core::access::{Policies, Principal, RangerCall, RequiredAccess, Subject, catalog};
 use crate::core::directories::original::may_be_in_trash;
 use crate::log::Log;
 use crate::prepare::accounts::Standing;
@@ -60,6 +60,14 @@ fn may_reach_trash(op: &om_request::Op, required: &[RequiredAccess]) -> bool {
     }
 }
 
+/// Returns false only if a request changes no entry of the Iceberg catalog.
+fn may_change_catalog(op: &om_request::Op, required: &[RequiredAccess]) -> bool {
+    match op {
+        om_request::Op::DeleteKeys(om::DeleteKeys { keys, .. }) => keys.iter().any(|key| catalog::contains(key)),
+        _ => required.iter().any(|required| catalog::changed_path(required).is_some()),
+    }
+}
+
 impl<L: Log> AccessService<L> {
     /// Returns the context of a call that has passed `authorize`.
     pub(super) async fn context<'a>(
@@ -86,8 +94,9 @@ impl<L: Log> AccessService<L> {
         if !identity.real_user.is_empty() {
             self.require_active(&identity.real_user)?;
         }
+        let changes_catalog = may_change_catalog(op, &context.required_access);
         // Administration must work without a leader and without the user database.
-        if identity.user.is_empty() || !needs_permissions {
+        if identity.user.is_empty() && !(changes_catalog && identity.gateway_authorized) || !needs_permissions {
             // The SCM's backups do not depend on the admin in whose name they run.
             let is_scheduled = action.rule() == Rule::Backup && identity.peer != PeerKind::Client;
             if action.rule().is_for_user() && !identity.user.is_empty() && !is_scheduled {
@@ -103,7 +112,7 @@ impl<L: Log> AccessService<L> {
         let mut subject = subject.in_tenancy(tenancy)?;
         let standard = if !identity.has_passed_policies() || subject.has_other_policies() {
             Standard::of_request(self.enforces_acls(identity))
-        } else if may_reach_trash(op, &context.required_access) {
+        } else if changes_catalog || may_reach_trash(op, &context.required_access) {
             // The gateway has tested the conditions on the request's form.
             subject.is_delegated = true;
             Standard::OriginalsOnly

@@ -133,7 +133,7 @@ impl<B: Backend> ObjectService<B> {
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
             }
         };
-        let commit = object.planned_commit(&meta.replication, None, origin);
+        let commit = object.planned_commit(&meta, None, origin);
         let body = &mut request.body;
         let stored = self.store_body(&object, commit, &write_bucket, found.inline, body, algorithm, None).await?;
         let length = info.length + stored.length;

@@ -706,7 +706,7 @@ impl<B: Backend> AccessService<B> {
         self.inherit(request, bucket, &info.owner, info.meta.clone().unwrap_or_default())?;
         let object = self.shared.target_object(request)?;
         let admission = self.authorize_key(request, bucket, Action::PutObject, (&object.key, ""))?;
-        self.settle(request, admission, object.planned_commit("", None, Origin::Put)).await
+        self.settle(request, admission, object.planned_commit(&om::ObjectMeta::default(), None, Origin::Put)).await
     }
 
     /// Gives a request the condition keys of stored metadata. Of the headers that result in exactly this metadata, it

@@ -282,7 +282,7 @@ impl<B: Backend> ObjectService<B> {
         let service = self.clone();
         let version = assigned_version.clone();
         let work = async move {
-            let commit = destination.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
+            let commit = destination.planned_commit(&meta, conditions.clone(), Origin::Put);
             let key = lock.as_ref();
             let stored =
                 service.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;

@@ -242,11 +242,14 @@ impl ObjectRef {
     /// not test `conditions`, but a write with `if_absent` needs no permission to replace an object.
     fn planned_commit(
         &self,
-        replication: &str,
+        meta: &om::ObjectMeta,
         conditions: Option<om::Conditions>,
         origin: Origin,
     ) -> om::authorize::Op {
-        let meta = Some(om::ObjectMeta { replication: replication.to_owned(), ..Default::default() });
+        // The label of an Iceberg table decides which permissions the commit needs.
+        let label = meta.headers.iter().filter(|(_, value)| value.starts_with(ozone_iceberg::LABELLED));
+        let headers = label.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let meta = Some(om::ObjectMeta { replication: meta.replication.clone(), headers, ..Default::default() });
         let bucket = Some(self.address());
         let key = self.key.clone();
         om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, conditions, ..origin.to_commit() })

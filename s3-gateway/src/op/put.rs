@@ -222,7 +222,7 @@ impl<B: Backend> ObjectService<B> {
         let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
         let lock = self.new_object_key(&request, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?;
-        let commit = object.planned_commit(&meta.replication, conditions.clone(), Origin::Put);
+        let commit = object.planned_commit(&meta, conditions.clone(), Origin::Put);
         let body = &mut request.body;
         let stored =
             self.store_body(&object, commit, &write_bucket, Bytes::new(), body, algorithm, lock.as_ref()).await?;

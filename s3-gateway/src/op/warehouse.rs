@@ -13,12 +13,11 @@ use ozone_common::name::BucketName;
 use ozone_common::telemetry::Protocol;
 use ozone_common::{Error, ErrorCode};
 use ozone_iceberg::{
-    Change, Condition, DOCUMENT_MAX, ErrorKind, Listed, Object, Page, Properties, Result, Warehouse, Write,
+    Condition, DOCUMENT_MAX, ErrorKind, LABELLED, Listed, Object, Page, Properties, Result, Warehouse, Write,
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use super::list::ListParams;
-use super::object::Origin;
 use super::{Admission, Backend, Bucket, Request, page};
 use crate::access::Extras;
 use crate::auth::Claim;
@@ -30,9 +29,6 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
 use crate::route::{Op, Query, Target, key_name, percent_encode};
-
-/// A key's label is part of its content type, because listings of the OM return that.
-const LABELLED: &str = "application/json; label=";
 
 pub(crate) struct CallersBucket<'a, B> {
     gateway: &'a Arc<Gateway<B>>,
@@ -291,28 +287,6 @@ impl<B: Backend> Warehouse for CallersBucket<'_, B> {
         let (ctx, delete) = self.authorized_removal(directory, true).await?;
         match self.gateway.shared.client.authorize(&ctx, om::authorize::Op::DeletePath(delete)).await {
             Err(error) if error.code != ErrorCode::KeyNotFound => Err(S3Error::from(error).into()),
-            _ => Ok(()),
-        }
-    }
-
-    async fn check_permission(&self, directory: &str, change: Change) -> Result<()> {
-        let shared = &self.gateway.shared;
-        let (ctx, op) = match change {
-            Change::Delete => {
-                let (ctx, delete) = self.authorized_removal(directory, true).await?;
-                (ctx, om::authorize::Op::DeletePath(delete))
-            }
-            Change::Write => {
-                let key = format!("{directory}metadata/next.metadata.json");
-                let mut request = self.request(Op::PutObject, &key, &[("if-none-match", "*")], Bytes::new())?;
-                Box::pin(self.gateway.access.authorize(&mut request)).await?;
-                (shared.ctx(&request), shared.target_object(&request)?.planned_commit("", None, Origin::Put))
-            }
-        };
-        // The change itself is not made, so other obstacles to it, such as a quota, do not matter.
-        match shared.client.authorize(&ctx, op).await.map_err(S3Error::from) {
-            Err(error) if cause(&error) == Some(ErrorCode::PermissionDenied) => Err(error.into()),
-            Err(error) if matches!(error.code.status().as_u16(), 429 | 500..) => Err(error.into()),
             _ => Ok(()),
         }
     }

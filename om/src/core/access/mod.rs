@@ -24,6 +24,7 @@
 //! Outside the tenant, a tenant's user gets the permissions of "others" only with a grant or a native ACL on the bucket.
 
 mod caller;
+pub(crate) mod catalog;
 mod contents;
 mod job;
 mod mode;
@@ -100,9 +101,10 @@ impl<'a> Question<'a> {
 }
 
 /// The mechanism that has had the last word on a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Rule {
     /// A policy, an S3 ACL or S3's ownership.
+    #[default]
     S3,
     Admin,
     /// The native ACL of the volume, or of a link.
@@ -169,20 +171,15 @@ pub(crate) fn decide<'a>(
         Ok(Outcome::Withdrawn) => (caller.gateway_authorized, caller.always_checks_acls) = (false, true),
     }
     let caller = &*caller;
-    let (mut rule, mut shared_path) = (Rule::S3, None);
-    let check = |_, required: &RequiredAccess| {
-        let side = caller.at(required.posix.as_ref().map_or(&[], |(path, _)| path));
-        if let Cow::Owned(caller) = &side {
-            let permissions = check_as(view, settings, caller, required, question.extent, &mut rule)?;
-            shared_path = permissions.and_then(|permissions| permissions.shared_path);
-            return Ok(None);
-        }
-        let mut permissions = check_as(view, settings, caller, required, question.extent, &mut rule)?;
-        shared_path = permissions.as_mut().and_then(|permissions| permissions.shared_path.take());
-        Ok(permissions)
+    let mut trail = Trail::default();
+    let check = |_, required: &RequiredAccess| match caller.at(required.posix.as_ref().map_or(&[], |(path, _)| path)) {
+        Cow::Borrowed(caller) => check_as(view, settings, caller, required, question.extent, &mut trail),
+        Cow::Owned(side) => check_as(view, settings, &side, required, question.extent, &mut trail).map(|_| None),
     };
     let checked = outcome.and_then(|_| question.required.iter().try_fold(None, check));
+    let checked = checked.and_then(|it| catalog::check(view, settings, caller, question, &mut trail.rule).map(|()| it));
     caller.ranger.require_complete()?;
+    let Trail { rule, shared_path } = trail;
     let verdict = match checked {
         Ok(permissions) => {
             if !question.required.is_empty() {
@@ -218,18 +215,28 @@ pub(crate) fn check<'a>(
     required: &RequiredAccess,
     extent: Extent,
 ) -> Result<Option<Permissions<'a>>, CoreError> {
-    check_as(view, settings, caller, required, extent, &mut Rule::S3)
+    check_as(view, settings, caller, required, extent, &mut Trail::default())
 }
 
-/// The steps after S3's rules. Each sets `rule` before it can decide.
+/// What the steps of a decision leave behind, whatever its verdict.
+#[derive(Default)]
+struct Trail {
+    /// Each step sets this before it can decide.
+    rule: Rule,
+    /// See [`Allowed::shared_path`].
+    shared_path: Option<String>,
+}
+
+/// The steps after S3's rules.
 fn check_as<'a>(
     view: &'a NamespaceView<'a>,
     settings: &Settings,
     caller: &'a Caller,
     required: &RequiredAccess,
     extent: Extent,
-    rule: &mut Rule,
+    Trail { rule, shared_path }: &mut Trail,
 ) -> Result<Option<Permissions<'a>>, CoreError> {
+    *shared_path = None;
     if caller.admin {
         *rule = Rule::Admin;
         return Ok(None);
@@ -274,8 +281,9 @@ fn check_as<'a>(
     let is_outsider = !has_grant && reached.excludes_outsider(view, caller, required)?;
     // The bucket's owner has a grant on the entries without a mode, so she need not read the setting.
     let is_owner_enforced = !caller.is(&reached.bucket.owner) && controls::is_owner_enforced(view, &reached.bucket)?;
-    let share::Loan { bits: lent, path: shared_path } =
+    let share::Loan { bits: lent, path } =
         share::loan(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or_default();
+    *shared_path = path;
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -286,7 +294,6 @@ fn check_as<'a>(
         is_barred: false,
         has_grant,
         lent,
-        shared_path,
         is_private,
         is_outsider,
         is_owner_enforced,

@@ -92,8 +92,6 @@ pub(crate) struct Permissions<'a> {
     pub(super) has_grant: bool,
     /// The permission bits that a share gives on every entry of the request.
     pub(super) lent: u32,
-    /// The path of the caller's widest share for writing that covers the request.
-    pub(super) shared_path: Option<String>,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
     /// Whether the entries without a mode belong to the bucket's owner, whoever wrote them.

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_iceberg::TableName;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use prost::Message;
@@ -76,7 +77,7 @@ pub(crate) fn put(
 /// Refuses expiry in an Iceberg warehouse, whose tables need files of any age.
 fn check_no_tables(tx: &Tx<'_>, bucket: &BucketRow, document: Option<Bytes>) -> Result<(), CoreError> {
     let can_have_tables = bucket.layout() == Layout::FileSystemOptimized;
-    if !can_have_tables || path::find(tx.view, bucket, b".ozone-catalog/", None)?.is_none() {
+    if !can_have_tables || path::find(tx.view, bucket, TableName::CATALOG.as_bytes(), None)?.is_none() {
         return Ok(());
     }
     let lifecycle = om::Lifecycle::decode(document.unwrap_or_default()).map_err(|it| Error::invalid(it.to_string()))?;

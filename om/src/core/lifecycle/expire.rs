@@ -12,12 +12,14 @@ use super::due::Evaluator;
 use super::index::Update;
 use super::{day_of, rules};
 use crate::core::CoreError;
+use crate::core::access::catalog;
 use crate::core::command::KeyAndVersion;
 use crate::core::keys::key::delete_many;
 use crate::core::multipart::upload::abort;
 use crate::core::site::queue::is_unsent;
 use crate::core::transaction::{Tx, bucket_address, empty_response};
 use crate::core::work::task::Object;
+use crate::tables::bucket::Layout;
 use crate::tables::expiry::{self, ItemRow};
 use crate::tables::version::VersionId;
 use crate::tables::{key, past, upload};
@@ -62,7 +64,10 @@ pub(crate) fn expire_entries(tx: &mut Tx<'_>, id: BucketId, entries: &[Bytes]) -
         let is_processed = match row {
             _ if !is_due => true,
             ItemRow::Key(_) if bucket.is_read_only() => true,
-            ItemRow::Key(_) => evaluator.path(key::split(&item.row_key)?.1)?.is_none_or(|path| deletes.add(path, None)),
+            ItemRow::Key(_) => evaluator.path(key::split(&item.row_key)?.1)?.is_none_or(|path| {
+                // A warehouse refuses such rules, but tables can be copied into a bucket that has some.
+                bucket.layout() == Layout::FileSystemOptimized && catalog::contains(&path) || deletes.add(path, None)
+            }),
             ItemRow::Version(version) => {
                 let name = past::split(&item.row_key)?.0;
                 let row = version.into_row();

@@ -199,6 +199,16 @@ fn directory_that_moves_below_a_prefix_expires_at_the_next_midnight() {
 }
 
 #[test]
+fn tables_that_arrive_after_a_rule_do_not_expire() {
+    let mut test = Test::new(1, LAYOUT);
+    test.set_rules(vec![Rule { expire_days: 1, ..Rule::default() }]);
+    [".ozone-catalog/n/t.json", "other"].into_iter().for_each(|path| test.put(path));
+    test.fixture.now_ms += 3 * DAY_MS;
+    run_due_work(&mut test.fixture);
+    assert_eq!(test.paths(), [".ozone-catalog/n/t.json"]);
+}
+
+#[test]
 fn directory_that_moves_behind_a_scan_is_not_missed() {
     let mut test = Test::new(1, LAYOUT);
     ["b", "c", "d", "e", "z/f"].into_iter().for_each(|path| test.put(path));

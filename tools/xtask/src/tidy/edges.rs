@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-gssapi",
             "ozone-ldap",
             "ozone-ranger",
+            "ozone-iceberg",
         ],
     ),
     ("ozone-scm", ROLE_DEPENDENCIES),

@@ -28,6 +28,8 @@ pub struct Change {
     pub bucket_tags: BTreeMap<String, String>,
     /// Whether the change stores no new data: it changes only the storage class, or restores a directory.
     pub stores_no_data: bool,
+    /// The new object's content type, if that has the label of an Iceberg table.
+    pub label: Option<String>,
 }
 
 impl Change {

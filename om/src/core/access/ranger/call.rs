@@ -81,6 +81,18 @@ impl RangerCall {
         Self(Some(Arc::new(Call { engines, now_ms, address, questions, failure, checks })))
     }
 
+    /// Returns a separate record for further checks, which must not displace the request's own in the audit log.
+    pub(crate) fn aside(&self) -> Self {
+        self.0.as_ref().map_or_else(Self::default, |call| Self::new(call.engines.clone(), call.now_ms, call.address))
+    }
+
+    /// Moves the refusals of a record from [`Self::aside`] into this one.
+    pub(crate) fn adopt_refusals(&self, aside: &Self) {
+        let Some((call, aside)) = self.0.as_ref().zip(aside.0.as_ref()) else { return };
+        let checks = std::mem::take(&mut *aside.checks.lock());
+        call.checks.lock().extend(checks.into_iter().filter(|check| !check.is_allowed));
+    }
+
     /// Returns whether this OM has the policies of any service.
     pub(crate) const fn has_engines(&self) -> bool {
         self.0.is_some()
