@@ -283,8 +283,19 @@ def test_a_pointer_without_a_label_is_protected_too(site):
     for name in ("s3 delete", "delete of the namespace"):
         assert [warehouse.is_protected(CHANGES[name], it) for it in contents] == [True] * 3 + [False] * 3
 
-    # The OM cannot read this pointer, so the owner must make the commit that adds the label.
-    warehouse.s3.put_object(Bucket="unlabelled", Key=f"{CATALOG}/open/t.json", **free, **encrypted)
-    for number, user in enumerate([site.testbed.admin, "bob"], 1):
-        commit = {"updates": append(warehouse.locations["open"], number)}
-        site.rest(user, "unlabelled").call("POST", "namespaces/open/tables/t", commit)
+    # The OM cannot read these pointers, but the catalog can.
+    bob = site.rest("bob", "unlabelled")
+    for namespace, content in (("open", free), ("closed", closed)):
+        key, table = f"{CATALOG}/{namespace}/t.json", f"namespaces/{namespace}/tables/t"
+        name = {"namespace": [namespace], "name": "t"}
+        for method, path, body in [
+            ("POST", table, {"updates": append(warehouse.locations[namespace], 1)}),
+            ("POST", "tables/rename", {"source": name, "destination": name | {"name": "renamed"}}),
+            ("DELETE", table, None),
+        ]:
+            warehouse.s3.put_object(Bucket="unlabelled", Key=key, **content, **encrypted)
+            if namespace == "open":
+                bob.call(method, path, body)
+            else:
+                assert bob.attempt(method, path, body)[0] == 403
+                assert warehouse.read(key)["Body"] == content["Body"]

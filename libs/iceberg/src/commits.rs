@@ -14,7 +14,7 @@ use crate::locations::{METADATA_PATH, is_below};
 use crate::metadata::{Commit, Kind, Metadata, conflict};
 use crate::names::key_of;
 use crate::namespaces;
-use crate::pointer::Pointer;
+use crate::pointer::{Footprint, Pointer};
 use crate::table::{Requirement, Table};
 use crate::warehouse::{ATTEMPTS_MAX, Condition, Warehouse, Write, has_won, new_uuid, too_contended};
 
@@ -115,6 +115,17 @@ impl<W: Warehouse> Entry<'_, W> {
         self.warehouse.put(&self.id.pointer(), serde_json::to_vec(new)?.into(), write).await.map_err(undecided)
     }
 
+    /// Labels a pointer that lacks its locations, by which the OM authorizes its changes. Returns whether the pointer
+    /// must be read again.
+    pub async fn add_missing_label(&self, pointer: &Pointer) -> Result<bool> {
+        let has_locations = |label: &str| Footprint::of_label(label).is_some();
+        if has_locations(&pointer.stored_label) || !has_locations(&pointer.label()?) {
+            return Ok(false);
+        }
+        // The OM believes the label of a clean-up, because only the catalog can send one.
+        has_won(self.replace(pointer, pointer, true).await).map(|_| true)
+    }
+
     pub async fn create<M: Metadata>(&self, body: &[u8]) -> Result<Vec<u8>> {
         let (Create { location, stage_create }, definition) = (from_slice(body)?, from_slice(body)?);
         let parent = namespaces::location(self.warehouse, &self.id.namespace).await?;
@@ -191,6 +202,9 @@ impl<W: Warehouse> Entry<'_, W> {
         for _ in 0..ATTEMPTS_MAX {
             let Commit::<M> { requirements, updates, .. } = self.parse_commit(body)?;
             let (old, file) = self.current().await?;
+            if self.add_missing_label(&old).await? {
+                continue;
+            }
             let size = file_size(&file.data).map_err(|error| damaged(&old, &error))?;
             let _reservation = self.warehouse.reserve(size).await?;
             let mut metadata = M::parse(&file.data).map_err(|error| damaged(&old, &error))?;

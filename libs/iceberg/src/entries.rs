@@ -36,10 +36,11 @@ impl<W: Warehouse> Entry<'_, W> {
     /// Returns the pointer, even if it is of the other kind.
     pub async fn find(&self) -> Result<Option<Pointer>> {
         let key = self.id.pointer();
-        let Some(Object { data, etag, .. }) = self.warehouse.get(&key).await? else { return Ok(None) };
+        let Some(Object { data, etag, label, .. }) = self.warehouse.get(&key).await? else { return Ok(None) };
         let parsed = Pointer::parse(&data);
         Ok(Some(Pointer {
             etag,
+            stored_label: label,
             ..parsed
                 .map_err(|error| invalid(format_args!("`{key}` is damaged; restore or delete it over S3: {error}")))?
         }))
@@ -99,6 +100,9 @@ impl<W: Warehouse> Entry<'_, W> {
         from.check().and(to.check())?;
         for _ in 0..ATTEMPTS_MAX {
             let pointer = self.pointer().await?;
+            if self.add_missing_label(&pointer).await? {
+                continue;
+            }
             match self.warehouse.rename(&from.pointer(), &pointer.etag, &to.pointer()).await {
                 Err(Error { kind: ErrorKind::CommitFailed, .. }) => {}
                 Err(Error { kind: ErrorKind::NoSuchNamespace, .. }) => return Err(namespaces::missing(&to.namespace)),

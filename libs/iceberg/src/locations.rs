@@ -179,6 +179,7 @@ impl<W: Warehouse> Entry<'_, W> {
             locations,
             own_location: None,
             etag: String::new(),
+            stored_label: String::new(),
         };
         pointer.set_owns_locations(owns);
         Ok(pointer)
@@ -271,6 +272,9 @@ impl<W: Warehouse> Entry<'_, W> {
         let id = self.id;
         for _ in 0..ATTEMPTS_MAX {
             let pointer = self.pointer().await?;
+            if self.add_missing_label(&pointer).await? {
+                continue;
+            }
             let paths = if purges { self.purged_paths(&pointer).await? } else { Vec::new() };
             for path in &paths {
                 self.warehouse.check_removal(&format!("{path}/")).await?;

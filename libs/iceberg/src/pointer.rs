@@ -33,6 +33,9 @@ pub(crate) struct Pointer {
     pub own_location: Option<String>,
     #[serde(skip)]
     pub etag: String,
+    /// The label that its key has.
+    #[serde(skip)]
+    pub stored_label: String,
 }
 
 /// A table's ID and locations, which do not depend on its name.

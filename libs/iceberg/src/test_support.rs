@@ -103,7 +103,10 @@ impl Warehouse for Bucket {
 
     async fn get(&self, key: &str) -> Result<Option<Object<()>>> {
         self.reads.fetch_add(1, Ordering::Relaxed);
-        let object = |data: &Bytes| Object { data: data.clone(), etag: hash(data).to_string(), reservation: () };
+        let object = |data: &Bytes| {
+            let label = self.labels.lock().get(data).cloned().unwrap_or_default();
+            Object { data: data.clone(), etag: hash(data).to_string(), label, reservation: () }
+        };
         self.step(|keys| Ok(keys.get(key).map(object))).await
     }
 

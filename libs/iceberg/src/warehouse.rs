@@ -18,6 +18,8 @@ pub struct Object<R> {
     pub data: Bytes,
     /// Identifies that data in a [`Condition`].
     pub etag: String,
+    /// The [label](Write::label) with which it was written, or an empty string.
+    pub label: String,
     /// The memory that the data takes.
     pub reservation: R,
 }

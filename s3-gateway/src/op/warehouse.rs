@@ -166,8 +166,9 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         };
         // The data is copied once, into the response.
         let etag = header(ETAG).to_owned();
+        let label = header(http::header::CONTENT_TYPE).strip_prefix(LABELLED).unwrap_or_default().to_owned();
         let reservation = self.reserve(2 * length as usize).await?;
-        Ok(Some(Object { data: collect(response).await?, etag, reservation }))
+        Ok(Some(Object { data: collect(response).await?, etag, label, reservation }))
     }
 
     fn listing(&self, directory: &str, token: &str, parameters: &str) -> S3Result<Request> {

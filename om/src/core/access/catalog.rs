@@ -8,6 +8,7 @@
 //!   any other                                           add a metadata file
 //! ```
 //! If the OM cannot tell the locations, or there are too many to check, the permission must cover the whole warehouse.
+//! The catalog labels a pointer before it changes it, so that concerns only direct changes.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -160,9 +161,7 @@ impl Warehouse<'_> {
             (Right::WriteAcl, _) | (_, Some(Operation::Own)) => Some(write),
             _ if row.is_subdirectory() => required.overwrites().then_some(write),
             (_, Some(Operation::Create { replace: true } | Operation::RenameTo { replace: true })) => {
-                let old = self.labelled_directories(row);
-                let new =
-                    self.caller.policies.new_label().and_then(|it| StoredTable::labelled_directories(self.name, it));
+                let (old, new) = (self.labelled_directories(row), self.new_directories());
                 // Otherwise a writer could replace the label, and then drop the table.
                 let keeps_locations = old.zip(new).is_some_and(|(old, new)| old.is_subset(&new));
                 Some(Effect { writes: true, deletes: !keeps_locations })
@@ -172,9 +171,16 @@ impl Warehouse<'_> {
         }
     }
 
+    /// Returns the directories in the label that the request writes.
+    fn new_directories(&self) -> Option<BTreeSet<String>> {
+        StoredTable::labelled_directories(self.name, self.caller.policies.new_label()?)
+    }
+
+    /// Returns the directories in the label of `row`. If the catalog adds a missing label, it has read them from the data.
     fn labelled_directories(&self, row: &KeyRow) -> Option<BTreeSet<String>> {
-        let content_type = row.meta.as_ref()?.headers.iter().find(|header| header.name == "content-type")?;
-        StoredTable::labelled_directories(self.name, &content_type.value)
+        let content_type = row.meta.iter().flat_map(|meta| &meta.headers).find(|header| header.name == "content-type");
+        let stored = content_type.and_then(|header| StoredTable::labelled_directories(self.name, &header.value));
+        stored.or_else(|| self.new_directories().filter(|_| self.caller.cleans_table))
     }
 
     fn spend(&mut self, cost: usize) -> bool {
@@ -205,6 +211,8 @@ impl Warehouse<'_> {
                 Some((data, _)) if row.encryption().is_none() => {
                     StoredTable::parse(&data).map(|table| table.directories(self.name)).unwrap_or_default()
                 }
+                // Otherwise nobody might be able to remove a damaged pointer.
+                _ if self.caller.is(&self.bucket.owner) => return Ok(()),
                 _ => return self.check_everywhere(effect, "a table has no label with its locations"),
             },
         };
