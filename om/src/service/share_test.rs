@@ -190,23 +190,47 @@ async fn the_holder_of_a_share_takes_back_only_what_she_has_deleted_from_it() {
     }
 }
 
+/// Hadoop's clients move an entry to the trash with a rename, and empty it with a recursive delete.
 #[tokio::test]
-async fn a_share_reaches_no_snapshot_of_a_directory_in_its_holders_trash() {
-    let lake = lake_with_modes(None, &[]).await;
-    lake.expect("alice", [(grant("bob", "data/", "rw"), true)]).await;
+async fn the_holder_of_a_share_adds_to_and_erases_the_directories_that_she_has_deleted() {
+    let lake = lake_with_modes(Some(0o777), &[("data", 0o755), ("data/secret", 0o755)]).await;
+    let setup = [put("other/d/f"), chmod("other/d", 0o700), grant("bob", "data/", "rw")];
+    lake.expect("alice", setup.map(|op| (op, true))).await;
+    let his = |path: &str| format!(".Trash/bob/Current/{path}");
     lake.expect("bob", [(remove("data/secret", true), true)]).await;
-    let (bucket, deleted) = (self::lake(), ".Trash/bob/Current/data/secret");
-    let allow = om::UpdateDirectory {
-        bucket: bucket.clone(),
-        path: bytes(deleted),
-        snapshottable: Some(true),
-        ..Default::default()
-    };
-    let create = om::CreateSnapshot { bucket, name: format!("{deleted}/s") };
-    let past = format!("{deleted}/.snapshot/s/pay");
-    lake.expect("root", [Op::UpdateDirectory(allow), Op::CreateSnapshot(create), get(&past)].map(|op| (op, true)))
-        .await;
-    lake.expect("bob", [(get(&format!("{deleted}/pay")), true), (get(&past), false)]).await;
+    lake.expect("alice", [(put("data/secret/e/f"), true)]).await;
+    let mkdir = om::CreateDirectory { bucket: self::lake(), path: bytes(&his("data/secret/e")), ..Default::default() };
+    let steps = [
+        (Op::CreateDirectory(mkdir), true),
+        (rename("data/secret/e/f", &his("data/secret/e/f")), true),
+        (rename("data/b", &his("data/secret/b")), true),
+    ];
+    lake.expect("bob", steps).await;
+    for (from, to, may_erase) in [("other/d", &his("d")[..], false), (&his("d"), "other/d", true)] {
+        lake.expect("root", [(rename(from, to), true)]).await;
+        lake.expect("bob", [(remove(".Trash/bob/Current", false), may_erase)]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_share_for_writing_finishes_an_upload_but_makes_nothing_readable() {
+    let lake = lake_with_modes(None, &[("data", 0o700), ("data/b", 0o600)]).await;
+    lake.expect("alice", [(grant("bob", "data/", "w"), true), (grant("bob", "data/b", "r"), true)]).await;
+    let status = |path| Op::GetStatus(om::GetStatus { bucket: self::lake(), path: bytes(path) });
+    let Op::CommitKey(commit) = put("data/f._COPYING_") else { panic!() };
+    let attributes = Some(om::Attributes { mode: Some(0o644), ..Default::default() });
+    let steps = [
+        (Op::CommitKey(om::CommitKey { attributes, ..commit }), true),
+        (status("data/f._COPYING_"), true),
+        (rename("data/f._COPYING_", "data/f"), true),
+        (get("data/f"), false),
+        (status("data/secret/pay"), false),
+        (rename("data/secret/pay", "data/secret/paid"), false),
+        (rename("data/f", "data/secret/f"), false),
+        (remove("data/b", false), true),
+        (rename("data/f", "data/b"), false),
+    ];
+    lake.expect("bob", steps).await;
 }
 
 #[tokio::test]

@@ -137,6 +137,7 @@ class Shares(Topic):
         write = replace(self.request(protocol, user, "write", f"{key}._COPYING_"), data=b"data")
         if not self.decide(f"an upload over {protocol}", may_write, self.send, user, write):
             return
+        self.decide("the status of an upload", True, self.native, user, "GetStatus", path=write.key.encode())
         rename = replace(write, operation="rename", target=key)
         for other in [*(it for it in self.others if not self.has(it, "r", key) and it is not user), user]:
             request = replace(rename, user=other)

@@ -284,6 +284,7 @@ fn check_as<'a>(
     let share::Loan { bits: lent, path } =
         share::loan(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or_default();
     *shared_path = path;
+    let erasable = share::erasable(view, caller, (&reached.address, &reached.bucket), required)?;
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -294,6 +295,7 @@ fn check_as<'a>(
         is_barred: false,
         has_grant,
         lent,
+        erasable,
         is_private,
         is_outsider,
         is_owner_enforced,

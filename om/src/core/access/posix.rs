@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use ozone_common::name::{POSIX_ACL, split_snapshot};
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::TrashPath;
+use ozone_iam::{Share, TrashPath};
 use ozone_proto::om::v1 as om;
 use parking_lot::Mutex;
 
@@ -92,6 +92,8 @@ pub(crate) struct Permissions<'a> {
     pub(super) has_grant: bool,
     /// The permission bits that a share gives on every entry of the request.
     pub(super) lent: u32,
+    /// See [`super::share::erasable`].
+    pub(super) erasable: Vec<Share>,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
     /// Whether the entries without a mode belong to the bucket's owner, whoever wrote them.

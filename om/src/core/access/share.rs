@@ -162,10 +162,31 @@ fn bits_in_trash(
     Ok(match (right, undo) {
         (Right::Read | Right::List, Some(Undo::Entry)) => Some(READ | EXECUTE),
         (Right::Delete, Some(Undo::Entry)) => Some(READ | WRITE | EXECUTE),
+        (Right::Write | Right::Create, Some(Undo::Entry)) => Some(WRITE | EXECUTE),
         // The directories on the way are her own.
         (Right::Read | Right::List, Some(Undo::Way)) => Some(EXECUTE),
         _ => None,
     })
+}
+
+/// If `required` deletes a part of the caller's own trash that is no deleted entry itself, returns her shares. What came
+/// from them is hers to erase, whatever its modes.
+pub(super) fn erasable(
+    view: &NamespaceView<'_>,
+    caller: &Caller,
+    (address, bucket): (&Address, &BucketRow),
+    required: &RequiredAccess,
+) -> Result<Vec<Share>, CoreError> {
+    let is_own = |path: &[u8]| TrashPath::parse(path).is_some_and(|trash| original::is_deleter(caller, &trash));
+    let Some((path, _)) = required.posix.as_ref().filter(|(path, _)| required.right == Right::Delete && is_own(path))
+    else {
+        return Ok(Vec::new());
+    };
+    let directory = [path.strip_suffix(b"/").unwrap_or(path), b"/"].concat();
+    if original::of(view, (address, bucket), &directory, |_| true)?.is_some_and(|it| it.alternatives.is_none()) {
+        return Ok(Vec::new());
+    }
+    Ok(Shares::of(view, address, bucket)?.held_by(caller).cloned().collect())
 }
 
 impl Tx<'_> {

@@ -6,11 +6,13 @@
 use std::ops::Bound;
 
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_iam::allow_both;
 use ozone_ranger::{Access, Outcome};
 
 use super::mode::{EXECUTE, READ, WRITE};
 use super::resolve::Resolved;
 use super::{Extent, Permissions};
+use crate::core::directories::original;
 use crate::core::directories::path::child_row_name;
 use crate::core::snapshots::history::entries;
 use crate::core::{CoreError, NamespaceView};
@@ -50,6 +52,12 @@ impl Permissions<'_> {
             }
         }
         self.require(ancestor, EXECUTE, || name.to_owned())
+    }
+
+    /// Returns whether a deleted directory came from the caller's shares, with all that is in it.
+    fn may_erase(&self, directory: &KeyRow) -> bool {
+        let is_covered = |region: Vec<u8>| allow_both(self.erasable.iter(), |share| share.covers(&region));
+        !self.erasable.is_empty() && original::region_of(directory).is_some_and(is_covered)
     }
 
     /// Checks the directory at a path and all directories below it. Passes for any other path.
@@ -107,7 +115,9 @@ impl Permissions<'_> {
                 return Ok(());
             }
             if row.is_subdirectory() {
-                next = Some((child_path(), row, permissions.is_barred));
+                let candidate = (child_path(), row, permissions.is_barred);
+                let is_in_deleted = || levels.iter().any(|(_, parent, ..)| parent.deletion.is_some());
+                next = Some(candidate).filter(|(_, row, _)| !self.may_erase(row) || is_in_deleted());
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The paths that the entries in a trash had before they were deleted. Access rules know them by these paths.
 //!
-//! A move below a checkpoint stores the path in the moved row, and the entries in a directory follow from it.
+//! A move below a checkpoint stores the path in the moved row, and the entries in a directory follow from it. They keep
+//! it anywhere in a trash.
 //!
 //! A deleted directory can take in entries from other paths, which have records of their own. Its other entries can
 //! have records too, from an earlier stay in a trash, because only the moved row loses its record on the way out. To tell
@@ -12,7 +13,7 @@ use ozone_common::id::BucketId;
 use ozone_common::name::trash_home;
 use ozone_iam::{Original, TrashPath, may_contain_trash};
 
-use super::path::{Entry, EntryLocation, Path, child_row_name, entry_path, innermost, resolve_directories};
+use super::path::{Directory, Entry, EntryLocation, Path, child_row_name, entry_path, innermost, resolve_directories};
 use crate::core::command::{Address, Caller};
 use crate::core::snapshots::history::row_at;
 use crate::core::snapshots::snapshot;
@@ -38,7 +39,7 @@ pub(crate) fn is_home_of(caller: &Caller, home: &[u8]) -> bool {
     names.map(trash_home).any(|name| name.as_bytes() == home)
 }
 
-/// Returns the original of the entry at `path`, which need not exist, or `None` unless that is below a checkpoint of a
+/// Returns the original of the entry at `path`, which need not exist, or `None` unless it is a deleted entry in a
 /// trash. The path of a directory ends in `/`. `is_deleter` tells whether the reader has deleted an entry herself.
 pub(crate) fn of(
     view: &NamespaceView<'_>,
@@ -54,9 +55,7 @@ pub(crate) fn of(
         Err(CoreError::Rejected(_)) => return Ok(None),
         resolved => resolved?,
     };
-    if !TrashPath::parse(&path).is_some_and(|trash| trash.is_deleted_entry()) {
-        return Ok(None);
-    }
+    let Some(trash) = TrashPath::inside(&path) else { return Ok(None) };
     let (mut ancestors, mut row) = (Vec::new(), None);
     if let Ok(Path { ancestors: names, last, is_directory }) = Path::parse(&path) {
         ancestors = resolve_directories(view, bucket, &names, as_of)?;
@@ -69,7 +68,8 @@ pub(crate) fn of(
     let presume =
         |path: &[u8], is_for_deleter| BucketNames { address, links: &bucket.trash_links }.presume(path, is_for_deleter);
     Ok(Some(match recorded {
-        None => presume(&path, TrashPath::parse(&path).is_some_and(|trash| is_deleter(&trash))),
+        None if trash.is_deleted_entry() => presume(&path, is_deleter(&trash)),
+        None => return Ok(None),
         Some(recorded) if is_deleted(&recorded.path) => presume(&recorded.path, false),
         Some(recorded) => Original { region: recorded.region().to_vec(), path: recorded.path, alternatives: None },
     }))
@@ -111,11 +111,11 @@ impl Recorded<'_> {
 
 /// Returns what `rows`, which are those of the first components of `path`, record about it.
 fn recorded_at<'r>(path: &[u8], rows: impl Iterator<Item = &'r KeyRow>) -> Option<Recorded<'r>> {
-    let first_deleted = path.len() - TrashPath::parse(path)?.typed?.len();
+    let root = TrashPath::inside(path)?.root;
     let mut rows = rows.fuse();
     let (mut found, mut start): (Option<Recorded<'r>>, _) = (None, 0);
     for (index, component) in path.split_inclusive(|byte| *byte == b'/').enumerate() {
-        let record = rows.next().and_then(|row| row.deletion.as_deref()).filter(|_| start >= first_deleted);
+        let record = rows.next().and_then(|row| row.deletion.as_deref()).filter(|_| start > root.len());
         match (&mut found, record) {
             (None, None) => {}
             (None, Some(record)) => {
@@ -142,6 +142,12 @@ pub(crate) fn recorded_of(entry: &Entry) -> Option<Vec<u8>> {
     recorded_in(entry).map(|recorded| recorded.path)
 }
 
+/// Returns the region of the directory `row`, if it has a record and the directories above it in the trash have none.
+pub(crate) fn region_of(row: &KeyRow) -> Option<Vec<u8>> {
+    let record = row.deletion.as_deref()?;
+    Some(Recorded { path: record.path.to_vec(), records: vec![(0, record)] }.region().to_vec())
+}
+
 /// Returns whether moves to a trash of `bucket` are recorded.
 pub(crate) fn is_recorded(tx: &Tx<'_>, bucket: &BucketRow) -> bool {
     bucket.layout() == Layout::FileSystemOptimized && records_moves(tx.stamp.layout)
@@ -153,8 +159,8 @@ fn common_directory<'p>(directory: &'p [u8], path: &[u8]) -> &'p [u8] {
     &directory[..directory[..shared].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
-/// Returns the record that `source` needs after a move to `to`, and updates those of the deleted directories there. It
-/// needs none outside a checkpoint, or if its original follows from theirs.
+/// Returns the record that `source` needs after a move to `to`, and updates those of the directories there. It needs none
+/// unless it is then a deleted entry, or if its original follows from theirs.
 pub(crate) fn record(
     tx: &mut Tx<'_>,
     bucket: &BucketRow,
@@ -164,19 +170,25 @@ pub(crate) fn record(
     if !is_recorded(tx, bucket) {
         return Ok(None);
     }
-    let directory = entry_path(&to.ancestors, b"");
-    if TrashPath::parse(&directory).is_none_or(|trash| trash.typed.is_none()) {
-        return Ok(None);
+    let (id, path) = (BucketId(bucket.id), entry_path(&to.ancestors, &to.name));
+    let parent = recorded_at(&entry_path(&to.ancestors, b""), to.ancestors.iter().map(|it| &it.row));
+    for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.deletion.is_some()) {
+        // A record that is not in force can come into force again, and would then pass for that of `source` too.
+        if parent.as_ref().is_none_or(|parent| parent.records.iter().all(|(at, _)| *at != index)) {
+            replace_record(tx, id, directory, None)?;
+        }
     }
-    let own = recorded_in(source).unwrap_or_else(|| Recorded {
-        path: entry_path(&source.location.ancestors, &source.location.name),
-        records: Vec::new(),
-    });
+    let Some(trash) = TrashPath::inside(&path).filter(|trash| trash.root.len() + 1 < path.len()) else {
+        return Ok(None);
+    };
+    let own = match recorded_in(source) {
+        Some(own) => own,
+        None if !trash.is_deleted_entry() && parent.is_none() => return Ok(None),
+        None => Recorded { path: entry_path(&source.location.ancestors, &source.location.name), records: Vec::new() },
+    };
     let inherited = own.marked().filter(|_| source.row.is_subdirectory()).cloned().unwrap_or_default();
     let mut record = DeletionRow { path: Bytes::copy_from_slice(&own.path), parent_mark: 0, ..inherited };
-    let Some(parent) = recorded_at(&directory, to.ancestors.iter().map(|it| &it.row)) else {
-        return Ok(Some(Box::new(record)));
-    };
+    let Some(parent) = parent else { return Ok(Some(Box::new(record))) };
     let follows = own.path == [&parent.path[..], &entry_path(&[], &to.name)].concat();
     if follows && record.mark == 0 && parent.marked().is_none() && !parent.was_in_trash() {
         return Ok(None);
@@ -185,11 +197,19 @@ pub(crate) fn record(
         let (mark, region) = if old.mark == 0 { (tx.stamp.sequence, &old.path) } else { (old.mark, &old.region) };
         let new = DeletionRow { mark, region: region.slice_ref(common_directory(region, own.region())), ..old.clone() };
         if new != *old {
-            let (id, directory) = (BucketId(bucket.id), &to.ancestors[index]);
-            let row = KeyRow { deletion: Some(Box::new(new)), ..tx.supersede(id, &directory.name, &directory.row)? };
-            tx.put_row(id, &directory.name, &row)?;
+            replace_record(tx, id, &to.ancestors[index], Some(Box::new(new)))?;
         }
         record.parent_mark = mark;
     }
     Ok(Some(Box::new(record)))
+}
+
+fn replace_record(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    directory: &Directory,
+    deletion: Option<Box<DeletionRow>>,
+) -> Result<(), CoreError> {
+    let row = KeyRow { deletion, ..tx.supersede(bucket, &directory.name, &directory.row)? };
+    tx.put_row(bucket, &directory.name, &row)
 }

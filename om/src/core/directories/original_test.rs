@@ -21,6 +21,21 @@ struct Lake {
 }
 
 impl Lake {
+    fn new(seed: u64) -> Self {
+        let mut lake = Self { fixture: CoreFixture::new(seed), address: address(&("vol".into(), "buc".into())) };
+        let create = Command::CreateBucket(bucket(lake.address.clone(), "o", Layout::FileSystemOptimized));
+        lake.fixture.run(create).unwrap();
+        lake
+    }
+
+    /// Returns the original of an entry, which must exist.
+    fn original(&mut self, path: &str) -> Original {
+        assert!(self.entries().iter().any(|(found, _)| found == path), "{path}");
+        let view = self.fixture.view();
+        let bucket = find_bucket(&view, &self.address).unwrap();
+        original::of(&view, (&self.address, &bucket), path.as_bytes(), |_| false).unwrap().unwrap()
+    }
+
     fn pick<T: Copy>(&self, values: &[T]) -> T {
         values[self.fixture.random_below(values.len())]
     }
@@ -90,10 +105,7 @@ fn is_deleted(path: &str) -> bool {
 fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
     let mut checked = 0;
     for seed in seeds(40) {
-        let mut lake = Lake { fixture: CoreFixture::new(seed), address: address(&("vol".into(), "buc".into())) };
-        lake.fixture
-            .run(Command::CreateBucket(bucket(lake.address.clone(), "o", Layout::FileSystemOptimized)))
-            .unwrap();
+        let mut lake = Lake::new(seed);
         let mut last_paths = BTreeMap::new();
         for number in 0..80 {
             lake.step(number);
@@ -122,9 +134,31 @@ fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
 }
 
 #[test]
+fn an_entry_keeps_its_original_anywhere_in_a_trash() {
+    let mut lake = Lake::new(1);
+    lake.put("secret/d/f");
+    let mut from = "secret/d";
+    for to in ["user/al/.Trash/Current/x", "user/al/.Trash/keep", ".Trash/keep", ".Trash/al/keep", ".Trash/al/1/y"] {
+        lake.rename(from, to);
+        assert_eq!(lake.original(&format!("{to}/f")).path, b"secret/d/f", "{to}");
+        from = to;
+    }
+}
+
+#[test]
+fn a_record_that_returns_to_a_trash_does_not_cover_what_its_directory_has_taken_in_since() {
+    let mut lake = Lake::new(1);
+    ["shared/d/f", "secret/f"].into_iter().for_each(|path| lake.put(path));
+    lake.rename("shared/d", ".Trash/al/Current/shared/d");
+    lake.rename(".Trash/al/Current", "out");
+    lake.rename("secret", "out/shared/d/secret");
+    lake.rename("out", ".Trash/al/Current");
+    assert!(lake.original(".Trash/al/Current/shared/d/secret/f").alternatives.is_some());
+}
+
+#[test]
 fn a_deleted_directory_widens_its_region_only_as_far_as_its_arrivals_need() {
-    let mut lake = Lake { fixture: CoreFixture::new(1), address: address(&("vol".into(), "buc".into())) };
-    lake.fixture.run(Command::CreateBucket(bucket(lake.address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+    let mut lake = Lake::new(1);
     let trash = "user/bob/.Trash/Current/job/out/";
     lake.put("job/out/x");
     lake.rename("job/out", trash);
@@ -138,11 +172,6 @@ fn a_deleted_directory_widens_its_region_only_as_far_as_its_arrivals_need() {
         let to = format!("{trash}{to}");
         lake.put(from);
         lake.rename(from, &to);
-        assert!(lake.entries().iter().any(|(path, _)| *path == to), "{from}");
-        let view = lake.fixture.view();
-        let bucket = find_bucket(&view, &lake.address).unwrap();
-        let of =
-            |path: &str| original::of(&view, (&lake.address, &bucket), path.as_bytes(), |_| false).unwrap().unwrap();
-        assert_eq!((of(&to).path, of(trash).region), (from.into(), region.into()));
+        assert_eq!((lake.original(&to).path, lake.original(trash).region), (from.into(), region.into()));
     }
 }

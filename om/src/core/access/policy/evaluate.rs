@@ -344,6 +344,9 @@ impl<'a> Evaluator<'a> {
     fn file_status(&self, path: &[u8], file: Query<'_>) -> Result<Verdict, CoreError> {
         Ok(match self.decide(Action::GetObject, file)? {
             decided @ (Verdict::Denied(_) | Verdict::Allowed) => decided,
+            Verdict::Unmatched | Verdict::Undecided if file.row.is_some_and(|row| self.is_own_upload(path, row)) => {
+                Verdict::Allowed
+            }
             read => read.max(self.decide(Action::ListBucket, Query::listing(path, b"/"))?),
         })
     }
@@ -379,17 +382,20 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Returns whether the request gives the caller's own file another name in its directory, and a share lets her write
-    /// it. Hadoop's clients upload under a temporary name, so that needs no permission to read.
-    fn renames_own_upload(&self, path: &[u8], row: &KeyRow) -> bool {
-        let Some((_, to)) = self.needs.rename() else { return false };
+    /// Returns whether `row` is the caller's own file, and a share lets her write it. Hadoop's clients upload under a
+    /// temporary name, so she may see its status and rename it without a permission to read.
+    fn is_own_upload(&self, path: &[u8], row: &KeyRow) -> bool {
         let rules = self.rules();
+        let is_own = row.has_mode() && !row.is_directory() && rules.is_caller(&row.owner);
+        is_own && rules.share_for(Action::PutObject, path).is_some()
+    }
+
+    /// Returns whether the request gives such a file another name in its directory, under which she cannot read it.
+    fn renames_own_upload(&self, path: &[u8], row: &KeyRow) -> Result<bool, CoreError> {
+        let Some((_, to)) = self.needs.rename().filter(|_| self.is_own_upload(path, row)) else { return Ok(false) };
         let directory = |path| <[u8]>::rsplitn(path, 2, |byte| *byte == b'/').nth(1);
-        row.has_mode()
-            && !row.is_directory()
-            && directory(path) == directory(to)
-            && rules.is_caller(&row.owner)
-            && rules.share_for(Action::PutObject, path).is_some()
+        Ok(directory(path) == directory(to)
+            && self.decide(Action::GetObject, Query::key(to, Some(row)))? != Verdict::Allowed)
     }
 
     /// Decides the action for the entry at `from` and all entries below it, as if they were at `to`.
@@ -400,7 +406,8 @@ impl<'a> Evaluator<'a> {
         let is_source = action != Action::PutObject;
         let verdict = self.decide(action, Query::key(&top, row.as_ref().filter(|_| is_source)))?;
         if matches!(verdict, Verdict::Unmatched | Verdict::Undecided)
-            && row.as_ref().is_some_and(|row| action == Action::GetObject && self.renames_own_upload(&top, row))
+            && let Some(row) = row.as_ref().filter(|_| action == Action::GetObject)
+            && self.renames_own_upload(&top, row)?
         {
             return Ok(Verdict::Allowed);
         }
@@ -511,8 +518,16 @@ impl<'a> Evaluator<'a> {
 
     fn decide(&self, action: Action, query: Query<'_>) -> Result<Verdict, CoreError> {
         let path = query.key.or(query.listing.map(|(prefix, _)| prefix));
-        let original = self.original(action, path.unwrap_or_default())?;
-        Ok(self.decide_with(action, query, original.as_ref()))
+        let path = path.unwrap_or_default();
+        let verdict = self.decide_with(action, query, self.original(action, path)?.as_ref());
+        // Hadoop's clients move a file into the deleted directory that has its parent's name.
+        let may_be_undo = action == Action::PutObject
+            && matches!(verdict, Verdict::Unmatched | Verdict::Undecided)
+            && self.rules().shares().next().is_some();
+        if may_be_undo && self.is_undo(action, query, self.original(Action::DeleteObject, path)?.as_ref()) {
+            return Ok(Verdict::Allowed);
+        }
+        Ok(verdict)
     }
 
     /// Returns whether `action` serves the caller to find or take back what she has deleted from one of her shares.
@@ -520,7 +535,9 @@ impl<'a> Evaluator<'a> {
         let rules = self.rules();
         let path = query.key.or(query.listing.map(|(prefix, _)| prefix)).filter(|_| rules.scope.has_directories);
         match path.and_then(|path| Undo::at(path, original, rules.shares(), |trash| rules.is_deleter(trash))) {
-            Some(Undo::Entry) => matches!(action, Action::GetObject | Action::ListBucket | Action::DeleteObject),
+            Some(Undo::Entry) => {
+                matches!(action, Action::GetObject | Action::ListBucket | Action::PutObject | Action::DeleteObject)
+            }
             Some(Undo::Way) => action == Action::ListBucket && query.listing.is_some_and(|(_, it)| it == b"/"),
             None => false,
         }
