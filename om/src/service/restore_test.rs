@@ -154,6 +154,18 @@ async fn a_restore_ends_with_its_key_and_with_a_suspension_also_of_an_admin() {
 }
 
 #[tokio::test]
+async fn no_restore_starts_with_a_key_that_was_revoked_after_the_console_verified_it() {
+    let lake = Lake::new(true).await;
+    lake.expect("alice", [snapshot(), remove("open/a", false)].map(|op| (op, true))).await;
+    lake.0.new_key("alice", "first-secret").await;
+    for (access_key, is_started) in [("revoked", false), ("alice", true)] {
+        let origin = om::CallOrigin { protocol: "console".into(), access_key: access_key.into(), ..Default::default() };
+        let started = lake.send(super::service_test::gateway(), "alice", Some(origin), start("", "")).await;
+        assert_eq!(super::policy_test::is_allowed(started), is_started, "{access_key}");
+    }
+}
+
+#[tokio::test]
 async fn modes_hide_and_protect_files_from_a_restore() {
     let lake = Lake::new(false).await;
     lake.enforce_modes(Some(0o777)).await;

@@ -11,7 +11,7 @@ use crate::core::transaction::Tx;
 use crate::migrate::records_origins;
 use crate::tables::secret::{self, OriginRow};
 
-/// Returns the origin to store with what the caller creates.
+/// Returns the origin to store with what the caller creates. Fails if her key was revoked after a gateway verified it.
 pub(crate) fn of_caller(tx: &Tx<'_>) -> Result<Option<OriginRow>, CoreError> {
     if !records_origins(tx.stamp.layout) {
         return Ok(None);
@@ -20,8 +20,17 @@ pub(crate) fn of_caller(tx: &Tx<'_>) -> Result<Option<OriginRow>, CoreError> {
     if key.created_ms != 0 {
         return Ok(Some(key));
     }
-    let row = secret::get(tx.view, &key.access_key)?;
-    Ok(Some(row.map(|row| OriginRow { created_ms: row.created_ms, ..key }).unwrap_or_default()))
+    match secret::get(tx.view, &key.access_key)? {
+        Some(row) => Ok(Some(OriginRow { created_ms: row.created_ms, ..key })),
+        None if tx.caller.uses_access_key && !key.access_key.is_empty() => {
+            Err(ended(ErrorCode::PermissionDenied, "the login", &key.access_key))
+        }
+        None => Ok(Some(OriginRow::default())),
+    }
+}
+
+fn ended(code: ErrorCode, what: impl std::fmt::Display, access_key: &str) -> CoreError {
+    Error::new(code, format!("{what} has ended, because access key `{access_key}` was revoked or replaced")).into()
 }
 
 /// Fails with `code` if the key of `origin` was revoked or has a new secret. `what` names what came from it.
@@ -37,5 +46,5 @@ pub(crate) fn require_current(
     if secret::get(view, access_key)?.is_some_and(|row| row.created_ms == *created_ms) {
         return Ok(());
     }
-    Err(Error::new(code, format!("{what} has ended, because access key `{access_key}` was revoked or replaced")).into())
+    Err(ended(code, what, access_key))
 }
