@@ -28,6 +28,7 @@ pub(crate) mod maintenance;
 mod multipart;
 pub(crate) mod queries;
 pub(crate) mod ranger;
+pub(crate) mod recent_rows;
 pub(crate) mod restore;
 mod sharing;
 pub(crate) mod site;
@@ -201,7 +202,8 @@ impl Executor for Core {
         request: CommandRequest,
     ) -> ozone_kvstore::Result<Effects<Hint>> {
         self.directories.begin_command(stamp);
-        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(view, &self.directories), stamp, request)
+        let rows = recent_rows::RecentRows::new(view);
+        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(&rows, &self.directories), stamp, request)
     }
 }
 

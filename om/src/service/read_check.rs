@@ -10,6 +10,7 @@ use ozone_proto::om::v1::om_request;
 use super::{AccessService, Context};
 use crate::core::access::policy::{BucketRulesCache, Change, Needs, Scope, Standard};
 use crate::core::access::{self, Allowed, Caller, Extent, Policies, Question, RequiredAccess, Subject};
+use crate::core::recent_rows::RecentRows;
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
 use crate::prepare::caller::Actor;
@@ -143,6 +144,7 @@ impl<L: Log> AccessService<L> {
         let directories = self.shared.directories.clone();
         let mut check = self.read_check(context);
         let checked_read = move || {
+            let rows = RecentRows::new(&rows);
             let view = NamespaceView::cached(&rows, &directories);
             read(&view, &check.run(&view)?)
         };
