@@ -6,9 +6,8 @@
 use std::fmt::Write;
 
 use jiff::civil::DateTime;
+use jiff::fmt::temporal::DateTimeParser;
 use ozone_common::time::{self, Utc};
-
-const AMZ_DATE: &str = "%Y%m%dT%H%M%SZ";
 
 /// Formats an HTTP date (RFC 9110), such as `Sun, 06 Nov 1994 08:49:37 GMT`. Milliseconds are truncated.
 pub(crate) fn http_date(ms: u64) -> String {
@@ -24,12 +23,17 @@ pub(crate) fn iso_8601(ms: u64) -> String {
 
 /// Formats an `x-amz-date` value, such as `20130524T000000Z`.
 pub(crate) fn amz_date(ms: u64) -> String {
-    Utc::from_ms(ms).format(AMZ_DATE).to_string()
+    Utc::from_ms(ms).format("%Y%m%dT%H%M%SZ").to_string()
 }
 
 /// Parses an `x-amz-date` value. Returns `None` if it is malformed.
 pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
-    Utc::parse(AMZ_DATE, std::str::from_utf8(text).ok()?).map(Utc::to_ms)
+    // The parser for ISO 8601 is faster than `strptime`, but also accepts other forms and leap seconds.
+    let [date @ .., b'T', _, _, _, _, b'0'..=b'5', _, b'Z'] = <&[u8; 16]>::try_from(text).ok()? else { return None };
+    if !date.iter().chain(&text[9..15]).all(u8::is_ascii_digit) {
+        return None;
+    }
+    Utc::from_civil(DateTimeParser::new().parse_datetime(&text[..15]).ok()?).map(Utc::to_ms)
 }
 
 /// Parses a timestamp from an XML document or a header, such as `2013-05-24T00:00:00.000Z`. The fraction is optional,
@@ -121,6 +125,8 @@ mod tests {
             "20130524T240000Z",
             "20131301T000000Z",
             "20130524 000000Z",
+            "20130524T235960Z",
+            "20130524T00+000Z",
         ] {
             assert_eq!(parse_amz_date(text.as_bytes()), None, "{text}");
         }
