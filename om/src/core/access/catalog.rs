@@ -176,7 +176,7 @@ impl Warehouse<'_> {
         StoredTable::labelled_directories(self.name, self.caller.policies.new_label()?)
     }
 
-    /// Returns the directories in the label of `row`. If the catalog adds a missing label, it has read them from the data.
+    /// Returns the directories in the label of `row`. The catalog takes a missing label from the row's data.
     fn labelled_directories(&self, row: &KeyRow) -> Option<BTreeSet<String>> {
         let content_type = row.meta.iter().flat_map(|meta| &meta.headers).find(|header| header.name == "content-type");
         let stored = content_type.and_then(|header| StoredTable::labelled_directories(self.name, &header.value));

@@ -120,7 +120,7 @@ pub(super) fn loan(
     })
 }
 
-/// What a path in her own trash is to a user who may read and write a share: she can take back what she has deleted there.
+/// What a path in her own trash is to a user who may read and write a share, and so take back her deletes.
 pub(super) enum Undo {
     /// An entry that came from her shares, with all that is in it.
     Entry,
@@ -169,8 +169,8 @@ fn bits_in_trash(
     })
 }
 
-/// If `required` deletes a part of the caller's own trash that is no deleted entry itself, returns her shares. What came
-/// from them is hers to erase, whatever its modes.
+/// If `required` deletes a part of the caller's own trash that is no deleted entry itself, returns her shares. What
+/// came from them is hers to erase, whatever its modes.
 pub(super) fn erasable(
     view: &NamespaceView<'_>,
     caller: &Caller,

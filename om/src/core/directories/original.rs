@@ -4,8 +4,8 @@
 //! it anywhere in a trash.
 //!
 //! A deleted directory can take in entries from other paths, which have records of their own. Its other entries can
-//! have records too, from an earlier stay in a trash, because only the moved row loses its record on the way out. To tell
-//! them apart, the directory gets a *mark* at the first arrival, which the records of all arrivals repeat. It also
+//! have records too, from an earlier stay in a trash, because only the moved row loses its record on the way out. To
+//! tell them apart, the directory gets a *mark* at the first arrival, which the records of all arrivals repeat. It also
 //! stores the *region* that all its entries came from, so that it can still be checked at once.
 
 use bytes::Bytes;
@@ -159,8 +159,8 @@ fn common_directory<'p>(directory: &'p [u8], path: &[u8]) -> &'p [u8] {
     &directory[..directory[..shared].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
-/// Returns the record that `source` needs after a move to `to`, and updates those of the directories there. It needs none
-/// unless it is then a deleted entry, or if its original follows from theirs.
+/// Returns the record that `source` needs after a move to `to`, and updates those of the directories there. It needs
+/// none unless it is then a deleted entry, or if its original follows from theirs.
 pub(crate) fn record(
     tx: &mut Tx<'_>,
     bucket: &BucketRow,
