@@ -288,14 +288,14 @@ def test_a_pointer_without_a_label_is_protected_too(site):
     for namespace, content in (("open", free), ("closed", closed)):
         key, table = f"{CATALOG}/{namespace}/t.json", f"namespaces/{namespace}/tables/t"
         name = {"namespace": [namespace], "name": "t"}
-        for method, path, body in [
+        for method, route, body in [
             ("POST", table, {"updates": append(warehouse.locations[namespace], 1)}),
             ("POST", "tables/rename", {"source": name, "destination": name | {"name": "renamed"}}),
             ("DELETE", table, None),
         ]:
             warehouse.s3.put_object(Bucket="unlabelled", Key=key, **content, **encrypted)
             if namespace == "open":
-                bob.call(method, path, body)
+                bob.call(method, route, body)
             else:
-                assert bob.attempt(method, path, body)[0] == 403
+                assert bob.attempt(method, route, body)[0] == 403
                 assert warehouse.read(key)["Body"] == content["Body"]

@@ -12,7 +12,8 @@ use crate::core::cluster_pair::definition::Kind;
 use crate::core::files::attributes::MODIFIED_MS_MAX;
 use crate::core::identity::policy::PER_IDENTITY_MAX;
 use crate::core::site::placement::Wanted;
-use crate::tables::key::{AttributesRow, DeletionRow, ExtendedRow, KeyRow};
+use crate::tables::deletion::DeletionRow;
+use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// LIMIT: bytes in a remote with its certificates, in a bucket's rules, and in the description of one file.
 const REMOTE_BYTES_MAX: usize = 64 << 10;

@@ -17,6 +17,7 @@ use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
+use super::deletion::DeletionRow;
 use super::time_range::TimeRange;
 use super::upload::UploadId;
 
@@ -188,23 +189,6 @@ pub struct KeyRow {
     /// If the entry was moved to a trash, the record of that move.
     #[prost(message, optional, boxed, tag = "61")]
     pub deletion: Option<Box<DeletionRow>>,
-}
-
-/// The record of a move to a trash. See `core::directories::original`. Tags 1–4 in use.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub struct DeletionRow {
-    /// The path that the entry had before.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub path: Bytes,
-    /// If the directory has since taken in an entry from another path, the sequence number of the first such move.
-    #[prost(uint64, tag = "2")]
-    pub mark: u64,
-    /// The `mark` of the deleted directory that has taken in this entry, or 0.
-    #[prost(uint64, tag = "3")]
-    pub parent_mark: u64,
-    /// If `mark` is set, the directory that contained the originals of this directory and all its entries.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub region: Bytes,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–10 in use.

@@ -10,6 +10,7 @@ pub mod bucket;
 pub mod cluster_pair;
 pub mod delegation;
 pub mod deleted;
+pub mod deletion;
 pub mod event;
 pub mod expiry;
 pub mod fsck;

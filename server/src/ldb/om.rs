@@ -10,9 +10,9 @@ use ozone_client::proto::om::v1::{
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
-    acl, bucket, cluster_pair, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle,
-    meta, open, part, past, pinned, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore,
-    time_range, upload, usage, version, volume, work,
+    acl, bucket, cluster_pair, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity, inode, key,
+    lifecycle, meta, open, part, past, pinned, ranger, schedule, secret, setting, shared, site, snapshot,
+    snapshot_restore, time_range, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -45,7 +45,7 @@ rows! {
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
         access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c deletion
     }
-    key::DeletionRow { mark parent_mark; text path region }
+    deletion::DeletionRow { mark parent_mark; text path region }
     time_range::TimeRange { from_ms until_ms }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }

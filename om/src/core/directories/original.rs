@@ -21,7 +21,8 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::migrate::{BucketNames, records_moves};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{DeletionRow, KeyRow};
+use crate::tables::deletion::DeletionRow;
+use crate::tables::key::KeyRow;
 
 /// Returns false only if `path` does not lead into a trash, also not in a snapshot.
 pub(crate) fn may_be_in_trash(path: &[u8]) -> bool {

@@ -20,8 +20,9 @@ use crate::core::directories::tree;
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::deletion::DeletionRow;
 use crate::tables::event::EventType;
-use crate::tables::key::{self, DeletionRow, KeyRow};
+use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
 

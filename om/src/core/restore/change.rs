@@ -10,7 +10,8 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 use super::Restore;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
-use crate::tables::key::{DeletionRow, KeyRow, MetaRow};
+use crate::tables::deletion::DeletionRow;
+use crate::tables::key::{KeyRow, MetaRow};
 
 /// A change of one path.
 #[derive(Clone, Debug)]

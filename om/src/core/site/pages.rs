@@ -21,7 +21,8 @@ use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::{directory_path, journal, row_at};
 use crate::core::snapshots::moves::{Interval, Moves};
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::key::{self, DeletionRow, KeyRow};
+use crate::tables::deletion::DeletionRow;
+use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
