@@ -16,7 +16,12 @@ def put_all(server: StoredServer, prefix: str) -> None:
 
 
 def progress(server: StoredServer) -> Responses:
-    found = select(server.json(f"sh bucket info {ADDRESS}")["conversion"], "state", "done", "left", "skipped")
+    def counted() -> Responses | None:
+        """`left` is a lower bound during a count, such as the one after an upgrade from release 0.2.0."""
+        conversion = server.json(f"sh bucket info {ADDRESS}")["conversion"]
+        return None if conversion["counting"] else select(conversion, "state", "done", "left", "skipped")
+
+    found = wait_for("the objects are counted", counted)
     keys = server.json(f"sh key list {ADDRESS}")
     return found | {"keys": {key["name"]: key["replicationConfig"]["replicationType"] for key in keys}}
 
