@@ -228,7 +228,20 @@ async fn a_deny_of_writes_follows_a_file_into_the_trash() {
             (remove("data/b", true), true),
             (put(&his("b")), true),
             (put(&his("secret/pay")), false),
+            (put(&his("secret/new")), false),
+            (rename(&his("b"), &his("secret/new")), false),
+            (put("data/planted/new"), true),
+            (rename("data/planted", &his("secret/planted")), false),
             (Op::RenameKey(om::RenameKey { replace: true, ..onto }), false),
+        ];
+        lake.expect("bob", steps).await;
+        // Hadoop's clients delete with a rename, which needs no permission to write the original path.
+        lake.expect("alice", [(put("data/secret/pay"), true), (put("data/secret/d/f"), true)]).await;
+        let mkdir = om::CreateDirectory { bucket: self::lake(), path: bytes(&his("secret/d")), ..Default::default() };
+        let steps = [
+            (rename("data/secret/pay", &his("secret/pay1799400000000")), true),
+            (Op::CreateDirectory(mkdir), true),
+            (rename("data/secret/d/f", &his("secret/d/f")), true),
         ];
         lake.expect("bob", steps).await;
     }

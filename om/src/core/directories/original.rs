@@ -1,19 +1,25 @@
 //! The paths that the entries in a trash had before they were deleted. Access rules know them by these paths.
 //!
 //! A move into a trash stores the path in the moved row, and the entries in a directory follow from it. They keep
-//! it anywhere in a trash.
+//! it anywhere in a trash. A move that brings a whole trash with it stores the paths of the entries directly in that
+//! trash, so no entry enters one without a record on itself or above it.
 //!
 //! A deleted directory can take in entries from other paths, which have records of their own. Its other entries can
 //! have records too, from an earlier stay in a trash, because only the moved row loses its record on the way out. To
 //! tell them apart, the directory gets a *mark* at the first arrival, which the records of all arrivals repeat. It also
 //! stores the *region* that all its entries came from, so that it can still be checked at once.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use ozone_common::id::BucketId;
+use ozone_common::Error;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::trash_home;
 use ozone_iam::{Original, TrashPath, may_contain_trash};
 
+use super::children;
 use super::path::{Directory, Entry, EntryLocation, Path, child_row_name, entry_path, innermost, resolve_directories};
+use crate::core::access::TREE_PATHS_MAX;
 use crate::core::command::{Address, Caller};
 use crate::core::snapshots::history::row_at;
 use crate::core::snapshots::snapshot;
@@ -21,8 +27,9 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::migrate::{BucketNames, records_moves};
 use crate::tables::bucket::{BucketRow, Layout};
+use crate::tables::decode;
 use crate::tables::deletion::DeletionRow;
-use crate::tables::key::KeyRow;
+use crate::tables::key::{self, KeyRow};
 
 /// Returns false only if `path` does not lead into a trash, also not in a snapshot.
 pub(crate) fn may_be_in_trash(path: &[u8]) -> bool {
@@ -176,21 +183,17 @@ pub(crate) fn record(
     for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.deletion.is_some()) {
         // A record that is not in force can come into force again, and would then pass for that of `source` too.
         if parent.as_ref().is_none_or(|parent| parent.records.iter().all(|(at, _)| *at != index)) {
-            replace_record(tx, id, directory, None)?;
+            replace_record(tx, id, (&directory.name, &directory.row), None)?;
         }
     }
-    let Some(trash) = TrashPath::inside(&path).filter(|trash| trash.root.len() + 1 < path.len()) else {
+    if !is_below_root(&path) {
+        record_trashes(tx, id, source, &path)?;
         return Ok(None);
-    };
-    let from = entry_path(&source.location.ancestors, &source.location.name);
-    let own = match recorded_in(source) {
-        Some(own) => own,
-        // The records in a checkpoint stay in force when it is renamed.
-        None if TrashPath::parse(&from).is_some() && !trash.is_deleted_entry() && parent.is_none() => return Ok(None),
-        None => Recorded { path: from, records: Vec::new() },
-    };
-    let inherited = own.marked().filter(|_| source.row.is_subdirectory()).cloned().unwrap_or_default();
-    let mut record = DeletionRow { path: Bytes::copy_from_slice(&own.path), parent_mark: 0, ..inherited };
+    }
+    if parent.is_none() && keeps_level(source, &path) {
+        return Ok(None);
+    }
+    let (own, mut record) = own_record(source);
     let Some(parent) = parent else { return Ok(Some(Box::new(record))) };
     let follows = own.path == [&parent.path[..], &entry_path(&[], &to.name)].concat();
     if follows && record.mark == 0 && parent.marked().is_none() && !parent.was_in_trash() {
@@ -200,19 +203,77 @@ pub(crate) fn record(
         let (mark, region) = if old.mark == 0 { (tx.stamp.sequence, &old.path) } else { (old.mark, &old.region) };
         let new = DeletionRow { mark, region: region.slice_ref(common_directory(region, own.region())), ..old.clone() };
         if new != *old {
-            replace_record(tx, id, &to.ancestors[index], Some(Box::new(new)))?;
+            let Directory { name, row, .. } = &*to.ancestors[index];
+            replace_record(tx, id, (name, row), Some(Box::new(new)))?;
         }
         record.parent_mark = mark;
     }
     Ok(Some(Box::new(record)))
 }
 
+/// Returns whether `path` is that of an entry in a trash, other than the trash itself.
+fn is_below_root(path: &[u8]) -> bool {
+    TrashPath::inside(path).is_some_and(|trash| trash.root.len() + 1 < path.len())
+}
+
+/// Returns whether `source` is a checkpoint or a user's trash without a record, and is one at `to` too. The records in
+/// it then stay in force.
+fn keeps_level(source: &Entry, to: &[u8]) -> bool {
+    let from = entry_path(&source.location.ancestors, &source.location.name);
+    let is_same = |(from, to): (TrashPath<'_>, TrashPath<'_>)| !to.is_deleted_entry() && from.typed == to.typed;
+    recorded_in(source).is_none() && TrashPath::inside(&from).zip(TrashPath::inside(to)).is_some_and(is_same)
+}
+
+/// Returns the original of `source`, and the record that keeps it outside any deleted directory.
+fn own_record(source: &Entry) -> (Recorded<'_>, DeletionRow) {
+    let path = || entry_path(&source.location.ancestors, &source.location.name);
+    let own = recorded_in(source).unwrap_or_else(|| Recorded { path: path(), records: Vec::new() });
+    let inherited = own.marked().filter(|_| source.row.is_subdirectory()).cloned().unwrap_or_default();
+    let record = DeletionRow { path: Bytes::copy_from_slice(&own.path), parent_mark: 0, ..inherited };
+    (own, record)
+}
+
+/// Records the entries directly in each trash that `source` is or contains after its move to the path `to`.
+fn record_trashes(tx: &mut Tx<'_>, bucket: BucketId, source: &Entry, to: &[u8]) -> Result<(), CoreError> {
+    let mut pending = Vec::new();
+    if source.row.is_subdirectory() && may_contain_trash(to) {
+        pending.push((source.location.clone(), source.row.clone(), to.to_vec()));
+    }
+    let mut budget = TREE_PATHS_MAX;
+    while let Some((EntryLocation { name, mut ancestors }, row, path)) = pending.pop() {
+        let id = DirectoryId(row.directory);
+        let trash = [&path[..], b".Trash/"].concat();
+        let page = match TrashPath::parse(&path).is_none() && TrashPath::parse(&trash).is_some() {
+            true => children::named(tx.view, (bucket, id), (b"", budget), &[trash.into()])?,
+            false => children::page(tx.view, (bucket, id), b"", budget, None)?,
+        };
+        if page.truncated {
+            let (to, max) = (String::from_utf8_lossy(to), TREE_PATHS_MAX);
+            let text = format!("`{to}` would have over {max} homes, trashes and checkpoints; move them separately");
+            return Err(Error::invalid(text).into());
+        }
+        budget -= page.rows.len();
+        ancestors.push(Arc::new(Directory { id, name, row }));
+        for (name, row) in page.rows {
+            let path = [&path[..], &entry_path(&[], &name)].concat();
+            let location = EntryLocation { name: name.to_vec(), ancestors: ancestors.clone() };
+            let child = Entry { location, row: decode(key::TABLE, row)? };
+            if is_below_root(&path) && !keeps_level(&child, &path) {
+                replace_record(tx, bucket, (&name, &child.row), Some(Box::new(own_record(&child).1)))?;
+            } else if !is_below_root(&path) && child.row.is_subdirectory() {
+                pending.push((child.location, child.row, path));
+            }
+        }
+    }
+    Ok(())
+}
+
 fn replace_record(
     tx: &mut Tx<'_>,
     bucket: BucketId,
-    directory: &Directory,
+    (name, row): (&[u8], &KeyRow),
     deletion: Option<Box<DeletionRow>>,
 ) -> Result<(), CoreError> {
-    let row = KeyRow { deletion, ..tx.supersede(bucket, &directory.name, &directory.row)? };
-    tx.put_row(bucket, &directory.name, &row)
+    let row = KeyRow { deletion, ..tx.supersede(bucket, name, row)? };
+    tx.put_row(bucket, name, &row)
 }

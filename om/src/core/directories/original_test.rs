@@ -7,6 +7,7 @@ use ozone_iam::{Original, TrashPath};
 use ozone_proto::om::v1 as om;
 
 use super::original;
+use crate::core::access::TREE_PATHS_MAX;
 use crate::core::command::{Address, Command, Layout, Rename};
 use crate::core::find_bucket;
 use crate::core::queries::list;
@@ -14,6 +15,8 @@ use crate::core::test_support::{CoreFixture, address, bucket, name, put, seeds};
 
 const NAMES: [&str; 4] = ["a", "b", "a1", "tmp"];
 const CHECKPOINTS: [&str; 3] = [".Trash/anonymous/Current/", ".Trash/bob/Current/", "user/bob/.Trash/Current/"];
+/// The directories that are or can contain a trash, and others to which they move.
+const AROUND: [&str; 9] = [".Trash", ".Trash/bob", "user", "user/bob", "user/al", "user/bob/.Trash", "a", "b", "a/tmp"];
 
 struct Lake {
     fixture: CoreFixture,
@@ -76,7 +79,16 @@ impl Lake {
         let typed = self.pick(&["", "vol/buc/", "any/link/", "a/"]);
         let suffix = self.pick(&["", "", "7", "1800000000000"]);
         let directories = Vec::from_iter(trashed.iter().copied().filter(|path| path.ends_with('/')));
-        match self.fixture.random_below(14) {
+        let outside = entries.iter().map(|(path, _)| path).filter(|path| path.ends_with('/') && !is_in_trash(path));
+        let outside = Vec::from_iter(outside);
+        match self.fixture.random_below(20) {
+            14..=17 => {
+                let (from, to) = (self.pick(&AROUND), self.pick(&AROUND));
+                if !to.starts_with(from) {
+                    self.rename(from, to);
+                }
+            }
+            18 | 19 if !outside.is_empty() => self.put(&format!("{}new", self.pick(&outside))),
             0..=3 => self.put(&path),
             4 | 5 => {
                 let path = name(self.pick(&[&path[..], &path, &path, "user/bob"]).as_bytes());
@@ -101,16 +113,20 @@ fn is_deleted(path: &str) -> bool {
     TrashPath::parse(path.as_bytes()).is_some_and(|trash| trash.is_deleted_entry())
 }
 
+fn is_in_trash(path: &str) -> bool {
+    TrashPath::inside(path.as_bytes()).is_some()
+}
+
 #[test]
 fn every_file_in_a_trash_is_known_by_its_last_path_outside() {
     let mut checked = 0;
-    for seed in seeds(40) {
+    for seed in seeds(80) {
         let mut lake = Lake::new(seed);
         let mut last_paths = BTreeMap::new();
         for number in 0..80 {
             lake.step(number);
             for (path, inode) in lake.entries().into_iter().filter(|(path, _)| !path.ends_with('/')) {
-                if !is_deleted(&path) {
+                if !is_in_trash(&path) {
                     last_paths.insert(inode, path);
                     continue;
                 }
@@ -160,6 +176,35 @@ fn a_record_that_returns_to_a_trash_does_not_cover_what_its_directory_has_taken_
         }
         lake.rename(to, "out");
     }
+}
+
+#[test]
+fn a_trash_that_returns_does_not_cover_what_it_has_taken_in_since() {
+    for (moved, rest) in [(".Trash", "al/1"), ("user/al/.Trash", "1"), ("user/al", ".Trash/1"), ("user", "al/.Trash/1")]
+    {
+        let mut lake = Lake::new(1);
+        lake.put("shared/d/f");
+        lake.rename("shared/d", &format!("{moved}/{rest}/d"));
+        lake.rename(moved, "secret");
+        lake.put(&format!("secret/{rest}/d/new"));
+        lake.rename("secret", moved);
+        assert_eq!(lake.original(&format!("{moved}/{rest}/d/new")).path, format!("secret/{rest}/d/new").as_bytes());
+    }
+}
+
+#[test]
+fn a_move_brings_a_limited_number_of_checkpoints() {
+    let mut lake = Lake::new(1);
+    let rename = |lake: &mut Lake, from: &[u8], to: &[u8]| {
+        let rename = Rename::unconditional(lake.address.clone(), name(from), name(to), false);
+        lake.fixture.run(Command::Rename(rename)).err()
+    };
+    (0..TREE_PATHS_MAX).for_each(|number| lake.put(&format!("d/{number}/")));
+    assert_eq!([rename(&mut lake, b"d", b".Trash"), rename(&mut lake, b".Trash", b"d")], [None, None]);
+    lake.put("d/more/");
+    assert_eq!(rename(&mut lake, b"d", b".Trash"), Some(ErrorCode::InvalidArgument));
+    lake.put("user/");
+    assert_eq!(rename(&mut lake, b"d", b"user/al"), None, "a home's other entries do not count");
 }
 
 #[test]

@@ -415,19 +415,19 @@ impl<'a> Evaluator<'a> {
         if directory.get() == 0 || matches!(verdict, Verdict::Denied(_)) {
             return Ok(verdict);
         }
-        let has_trash = is_source && may_contain_trash(&top);
+        let any = [&top[..], b"x"].concat();
+        let has_trash = may_contain_trash(&top) && (is_source || self.original(action, &any)?.is_some());
         let original = self.original(action, &top)?;
         let region = original.as_ref().map_or(&b""[..], |original| &original.region);
         let rules = self.rules();
         let context = self.conditions(Query::default());
         let is_uniform_for = |action, selection| {
             // Only a read in the trash needs an `Allow` on the original path.
-            let on_originals = if action == Action::DeleteObject { Statements::Deny } else { selection };
+            let on_originals = if action == Action::DeleteObject || !is_source { Statements::Deny } else { selection };
             rules.is_uniform_below(action, &top, selection, &context)
                 && (!has_trash || rules.is_uniform_below(action, region, on_originals, &context))
         };
         let is_uniform = |selection| is_uniform_for(action, selection);
-        let any = [&top[..], b"x"].concat();
         let decide_any = |action| self.decide(action, Query { owner: Some(""), ..Query::key(&any, None) });
         let may_hide_past = has_trash
             && action == Action::GetObject
@@ -505,16 +505,25 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Returns the original of `path`, if that is in a trash and matters for `action`. A move to the trash writes there,
-    /// so only the change of an existing file needs the permission to write the original path.
+    /// Returns the original of `path`, if that is in a trash and matters for `action`. A write matters if it changes a
+    /// deleted file or adds one to a deleted directory, unless it is a client's delete, which moves the file there.
     fn original(&self, action: Action, path: &[u8]) -> Result<Option<Original>, CoreError> {
         let (Some(bucket), Scope::Bucket(address)) = (&self.bucket, &self.needs.scope) else { return Ok(None) };
-        let is_file = || Ok::<_, CoreError>(self.find(&bucket.row, path)?.is_some_and(|row| !row.is_directory()));
-        if action == Action::PutObject && !(original::may_be_in_trash(path) && is_file()?) {
-            return Ok(None);
+        let scope = (self.source.as_ref().unwrap_or(address), &bucket.row);
+        let original_of = |path| original::of(self.view, scope, path, |trash| self.rules().is_deleter(trash));
+        let Some(original) = original_of(path)? else { return Ok(None) };
+        if action != Action::PutObject || self.find(&bucket.row, path)?.is_some_and(|row| !row.is_directory()) {
+            return Ok(Some(original));
         }
-        let bucket = (self.source.as_ref().unwrap_or(address), &bucket.row);
-        original::of(self.view, bucket, path, |trash| self.rules().is_deleter(trash))
+        // Hadoop's clients add a time to a name that is in use.
+        let without_digits = |path: &[u8]| {
+            Vec::from_iter(path.strip_suffix(b"/").unwrap_or(path).iter().copied().filter(|it| !it.is_ascii_digit()))
+        };
+        let is_delete = match self.needs.rename() {
+            Some((from, to)) => original_of(to)?.is_none_or(|it| without_digits(&it.path) == without_digits(from)),
+            None => false,
+        };
+        Ok((original.alternatives.is_none() && !path.ends_with(b"/") && !is_delete).then_some(original))
     }
 
     fn decide(&self, action: Action, query: Query<'_>) -> Result<Verdict, CoreError> {
