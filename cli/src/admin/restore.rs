@@ -33,8 +33,8 @@ pub enum Command {
     },
     /// Confirm that you have repeated the revocations that a restore or a rollback has lost
     ///
-    /// First revoke again the keys and tokens, and suspend or delete again the users. The audit log has these changes,
-    /// and `ozone s3 user list` shows who has access now.
+    /// First repeat the lost changes of keys, tokens, users, policies, grants and permissions. `ozone admin audit`
+    /// lists them.
     Confirm {
         /// Do not ask for confirmation
         #[arg(short, long)]
@@ -67,8 +67,8 @@ impl Command {
                 if confirmed {
                     if !yes {
                         confirm(
-                            "This states that you have repeated the revocations, suspensions and deletions of users \
-                             that the OM has lost. `ozone s3 user list` shows who has access now",
+                            "This states that you have repeated the lost changes of keys, tokens, users, policies, \
+                             grants and permissions",
                         )?;
                     }
                     connection.client.confirm_revocations(&connection.context(), om::ConfirmRevocations {}).await?;

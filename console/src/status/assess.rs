@@ -145,8 +145,7 @@ fn check_om(reply: &StatusReply, problems: &mut Vec<Problem>) {
         problems.push(Code::RestoreHold.with(text));
     }
     if reply.needs_revocation_review {
-        let text = "The OM has lost its latest metadata, so revoked keys and tokens may work again, and suspended or \
-                    deleted users too. Review them.";
+        let text = "A restore or a rollback may have given back access that was taken away. Review it.";
         problems.push(Code::RevocationReview.with(text));
     }
 }
