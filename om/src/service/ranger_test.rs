@@ -348,6 +348,16 @@ async fn a_directory_in_which_a_deny_may_apply_returns_from_the_trash_if_a_renam
 }
 
 #[tokio::test]
+async fn a_deny_of_writes_follows_a_file_into_the_trash() {
+    let allows = [allow("bob", OZONE_ALL, "*"), allow("bob", "read", "volume")];
+    let bound = Bound::new("ozone", &[&allows[..], &[deny("bob", "write create", "data/secret/*")]].concat()).await;
+    for (path, is_writable) in [("data/b", true), ("data/secret/pay", false)] {
+        let trashed = bound.trash("bob", path).await;
+        bound.lake.expect("bob", [(put(&trashed), is_writable), (get(&trashed), true)]).await;
+    }
+}
+
+#[tokio::test]
 async fn a_suffix_in_the_trash_takes_no_file_from_under_a_deny() {
     let bound = Bound::new("hdfs", &[allow("bob", RWX, "/"), deny("bob", "read", "/data/*/pay")]).await;
     let (lake, trashed) = (&bound.lake, ".Trash/bob/Current/data/secret");

@@ -20,6 +20,7 @@ use super::call::{Call, Check, Subject};
 use crate::core::access::{TREE_PATHS_MAX, TreeScan};
 use crate::core::command::{Address, Caller};
 use crate::core::directories::original::{self, is_deleter};
+use crate::core::directories::path::find;
 use crate::core::identity::tenant;
 use crate::core::queries::walk::Walk;
 use crate::core::{CoreError, NamespaceView, find_bucket};
@@ -150,13 +151,20 @@ impl<'a> Ranger<'a> {
         &self.bucket.address
     }
 
-    /// Returns the original of a path in the trash, if that matters for `access`. A move to the trash writes there, and
-    /// must not need the permission to write the original path.
+    /// Returns the original of a path in the trash, if that matters for `access`. A move to the trash writes there, so
+    /// a write matters only if it changes a deleted file.
     fn original(&self, path: &[u8], access: Access) -> Result<Option<Original>, CoreError> {
-        if is_write(access) || !original::may_be_in_trash(path) {
+        if !original::may_be_in_trash(path) || is_write(access) && !is_file(path) {
             return Ok(None);
         }
         let bucket = find_bucket(self.view, self.address())?;
+        if is_write(access) {
+            match find(self.view, &bucket, path, None) {
+                Ok(Some(_)) => {}
+                Ok(None) | Err(CoreError::Rejected(_)) => return Ok(None),
+                Err(stop) => return Err(stop),
+            }
+        }
         original::of(self.view, (self.address(), &bucket), path, |trash| is_deleter(self.caller, trash))
     }
 
@@ -221,6 +229,9 @@ impl<'a> Ranger<'a> {
                 return Answer { outcome: Outcome::Denied, policy: None, ..answer };
             }
         };
+        if is_write(access) {
+            return answer.unless_denied(original);
+        }
         // The directories above a deleted entry are new, and their originals may be closed to the user.
         let is_own = if self.kind() == Kind::Hdfs { owner == self.user() } else { !is_file(path) };
         match self.is_in_own_trash(&place.path) {
