@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from suites.access_model.model import PUBLIC_GROUPS, Object, Rules, User, apply
-from suites.access_model.protocols import s3_acl
+from suites.access_model.protocols import Refused, s3_acl
 from suites.access_model.topics.topic import Topic, inline
 
 KEYS = ["a/x", "a/y", "b/x", "b/y"]
@@ -68,7 +68,13 @@ class Commits(Topic):
         if is_inline:
             return inline(data)
         fields = {"replication": "RATIS/ONE", "blocks": 1, "max_block_length": LENGTH_MAX}
-        grant = self.testbed.call_as(user, "AcquireGrant", **fields)
+        try:
+            grant = self.testbed.call_as(user, "AcquireGrant", **fields)
+        except Refused as refusal:
+            # A user who may write nowhere gets no blocks. Her write must fail with another user's too.
+            may_write = any(self.allows(user, operation, key) for operation in ("write", "append") for key in KEYS)
+            self.check(not may_write and "gets no blocks" in str(refusal), "a writer is refused", user.name, refusal)
+            grant = self.testbed.call_as(self.admin, "AcquireGrant", **fields)
         ids = grant.ranges[0]
         block = {"id": ids.container << 24 | ids.first_local, "epoch": ids.epoch, "length": len(data)}
         return {"length": len(data), "blocks": [block], "grants": [grant.id]}
