@@ -60,9 +60,12 @@ pub struct Config {
     pub drain_timeout: TimeSpan,
     /// Login with an OpenID Connect provider that the S3 gateway trusts.
     pub oidc: Oidc,
-    /// The URL of this host's S3 gateway, such as `http://127.0.0.1:9878`.
+    /// The URL of this host's S3 gateway for browsers on this host, such as `http://127.0.0.1:9878`.
     #[serde(skip)] // Set from the `s3` section.
     pub local_s3_endpoint: String,
+    /// The URL of that gateway for browsers on other hosts. It has HTTPS if the gateway serves them that.
+    #[serde(skip)] // Set from the `s3` section.
+    pub remote_s3_endpoint: String,
     /// The URL at which that gateway returns secrets to this host.
     #[serde(skip)] // Set from the `s3` section.
     pub local_sts_endpoint: String,
@@ -131,6 +134,7 @@ impl Default for Config {
             drain_timeout: TimeSpan::secs(10),
             oidc: Oidc::default(),
             local_s3_endpoint: "http://127.0.0.1:9878".into(),
+            remote_s3_endpoint: "http://127.0.0.1:9878".into(),
             local_sts_endpoint: "http://127.0.0.1:9878".into(),
             local_s3_host: None,
             s3_region: "us-east-1".into(),

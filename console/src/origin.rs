@@ -70,12 +70,15 @@ impl Origin {
 
     /// Returns the URL at which the client reaches an S3 gateway, without a final `/`.
     pub fn s3_endpoint(&self, config: &Config) -> String {
-        match parse_origin(&config.local_s3_endpoint) {
-            Some(local) if config.s3_endpoint.is_empty() => {
-                let port = local.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
-                // A loopback address is usually the end of a tunnel that leads only to the console.
-                let name = config.local_s3_host.as_deref().filter(|_| is_loopback(self.host.host()));
-                format!("{}://{}{port}", local.scheme_str().unwrap_or("http"), name.unwrap_or_else(|| self.host.host()))
+        // A loopback address is usually the end of a tunnel that leads only to the console.
+        let name = config.local_s3_host.as_deref().filter(|_| is_loopback(self.host.host()));
+        let host = name.unwrap_or_else(|| self.host.host());
+        // A share link is a secret, which plain HTTP may carry only on loopback.
+        let gateway = if is_loopback(host) { &config.local_s3_endpoint } else { &config.remote_s3_endpoint };
+        match parse_origin(gateway) {
+            Some(gateway) if config.s3_endpoint.is_empty() => {
+                let port = gateway.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+                format!("{}://{host}{port}", gateway.scheme_str().unwrap_or("https"))
             }
             _ => config.s3_endpoint.trim_end_matches('/').to_owned(),
         }
@@ -202,13 +205,15 @@ mod tests {
     }
 
     #[test]
-    fn s3_endpoint_defaults_to_the_host_that_the_browser_used() {
+    fn s3_endpoint_defaults_to_the_host_that_the_browser_used_and_is_plain_only_on_loopback() {
         let origin = Origin::of(&Config::default(), LOOPBACK, &headers("host: [::1]:9888")).unwrap();
-        assert_eq!(origin.s3_endpoint(&Config::default()), "http://[::1]:9878");
-        let named = Config { local_s3_host: Some("h1".into()), ..Config::default() };
-        assert_eq!(origin.s3_endpoint(&named), "http://h1:9878");
+        let both = Config { remote_s3_endpoint: "https://0.0.0.0:9879".into(), ..Config::default() };
+        assert_eq!(origin.s3_endpoint(&both), "http://[::1]:9878");
+        let named = Config { local_s3_host: Some("h1".into()), ..both };
+        assert_eq!(origin.s3_endpoint(&named), "https://h1:9879");
         let remote = Origin::of(&named, LOOPBACK, &headers("host: 192.0.2.1:9888")).unwrap();
-        assert_eq!(remote.s3_endpoint(&named), "http://192.0.2.1:9878");
+        assert_eq!(remote.s3_endpoint(&named), "https://192.0.2.1:9879");
+        assert_eq!(remote.s3_endpoint(&Config::default()), "http://192.0.2.1:9878");
         let config = Config { s3_endpoint: "https://s3.example/".into(), ..Config::default() };
         assert_eq!(origin.s3_endpoint(&config), "https://s3.example");
     }

@@ -478,12 +478,15 @@ impl Settings {
 
     /// Returns the console's section, with what it needs to know about this host's S3 gateway.
     pub(crate) fn console_config(&self) -> ozone_console::Config {
-        let scheme = if self.s3.plain { "http" } else { "https" };
-        let bind = self.addresses(Role::S3g).0;
-        let is_reachable = bind.parse().is_ok_and(|bind: std::net::SocketAddr| !bind.ip().is_loopback());
-        let host = if self.s3.host.contains(':') { format!("[{}]", self.s3.host) } else { self.s3.host.clone() };
+        let s3 = &self.s3;
+        let is_reachable = |bind: &str| bind.parse().is_ok_and(|bind: std::net::SocketAddr| !bind.ip().is_loopback());
+        let url = |tls: bool| if tls { format!("https://{}", s3.tls_bind) } else { format!("http://{}", s3.bind) };
+        let has_remote_tls = s3.serves_https() && is_reachable(&s3.tls_bind);
+        let is_reachable = has_remote_tls || s3.plain && is_reachable(&s3.bind);
+        let host = if s3.host.contains(':') { format!("[{}]", s3.host) } else { s3.host.clone() };
         ozone_console::Config {
-            local_s3_endpoint: format!("{scheme}://{bind}"),
+            local_s3_endpoint: url(!s3.plain),
+            remote_s3_endpoint: url(has_remote_tls || !s3.plain),
             local_sts_endpoint: self.local_sts_endpoint(),
             local_s3_host: (is_reachable && !host.is_empty()).then_some(host),
             s3_region: self.s3.region.clone(),
@@ -504,6 +507,24 @@ mod tests {
         settings.validate().unwrap();
         let text = toml::to_string(&settings).unwrap();
         assert_eq!(ozone_common::config::parse::<Settings>(Path::new("x"), &text).unwrap(), settings);
+    }
+
+    #[test]
+    fn share_links_for_other_hosts_use_https_if_the_gateway_serves_them_that() {
+        let own_pki = "cluster.bind=0.0.0.0 cluster.ca_file=/ca";
+        let own_certificate = "s3.tls_certificate=/c s3.tls_key=/k";
+        for (flags, local, remote) in [
+            ("cluster.bind=0.0.0.0".to_owned(), "http://0.0.0.0:9878", "https://0.0.0.0:9879"),
+            ("cluster.bind=0.0.0.0 s3.plain=false".to_owned(), "https://0.0.0.0:9879", "https://0.0.0.0:9879"),
+            (own_pki.to_owned(), "http://0.0.0.0:9878", "http://0.0.0.0:9878"),
+            (format!("{own_pki} {own_certificate}"), "http://0.0.0.0:9878", "https://0.0.0.0:9879"),
+            (format!("s3.bind=0.0.0.0:80 {own_certificate}"), "http://0.0.0.0:80", "http://0.0.0.0:80"),
+        ] {
+            let pairs = flags.split(' ').chain(["cluster.certificates=/missing"]).filter_map(|it| it.split_once('='));
+            let sources = Sources { flags: pairs.map(|(k, v)| (k.into(), v.into())).collect(), ..Sources::default() };
+            let console = Settings::load(&sources).unwrap().console_config();
+            assert_eq!((&*console.local_s3_endpoint, &*console.remote_s3_endpoint), (local, remote), "{flags}");
+        }
     }
 
     #[test]

@@ -164,6 +164,20 @@ def test_a_new_cluster_serves_https_and_keeps_secrets_off_plain_http(java_instal
 
     credential = f"{keys['AWS_ACCESS_KEY_ID']}:{keys['AWS_SECRET_ACCESS_KEY']}"
     assert "alice" in h2.machine.run(f"curl -fsS --cacert {ca_file} -u {credential} https://h1:{CONSOLE}/api/v1/session")
+
+    # A share link is a secret, also if it is requested through a tunnel or a proxy.
+    h1.s3(keys).create_bucket(Bucket="pay")
+    h1.s3(keys).put_object(Bucket="pay", Key="k", Body=b"private")
+    share = f"""curl -fsS --cacert {ca_file} -u {credential} --json '{{"key":"k","expiresInSeconds":600}}'"""
+    for machine, origin in (
+        (h2.machine, "https://h1"),
+        (h2.machine, "-H 'X-Forwarded-Proto: https' http://h1"),
+        (h1.machine, "http://localhost"),
+    ):
+        link = json.loads(machine.run(f"{share} {origin}:{CONSOLE}/api/v1/volumes/s3v/buckets/pay/object/share"))["url"]
+        assert link.startswith(f"https://h1:{S3}/"), origin
+        assert h2.machine.run(f"curl -fsS --cacert {ca_file} '{link}'") == "private"
+
     console = f"{h1.address}:{CONSOLE}"
     for path, body in (("session", "{}"), ("session/password", "{}"), ("session/oidc/finish", "{}"), ("users", None)):
         status, _, text = request(f"http://{console}/api/v1/{path}", body=body, x_forwarded_proto="https")
