@@ -90,8 +90,9 @@ impl Rejoining {
         if settings.cluster.managers.is_empty() || !settings.uses_certificates() {
             return Ok(None);
         }
-        let config = settings.for_role(scm).scm;
-        let credentials = credentials_of(scm, settings, env).await?;
+        let mut config = settings.for_role(scm).scm;
+        let (credentials, agent) = crate::start::load(scm, &settings.for_role(scm), None, env).await?;
+        config.seed = agent.and_then(|agent| agent.trust().seed.clone());
         let invited = ozone_scm::invite_managers(&config, members, &credentials, env).await.map_err(failed(scm))?;
         Ok(invited.map(|(hosts, token)| Self { hosts, address: config.advertised_address(), token }))
     }

@@ -31,7 +31,7 @@ pub async fn load_credentials(
 }
 
 /// Returns a role's credentials, and the agent that updates them if they include a certificate.
-async fn load(
+pub(crate) async fn load(
     role: Role,
     settings: &Settings,
     token: Option<&TokenSource>,

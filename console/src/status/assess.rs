@@ -145,7 +145,8 @@ fn check_om(reply: &StatusReply, problems: &mut Vec<Problem>) {
         problems.push(Code::RestoreHold.with(text));
     }
     if reply.needs_revocation_review {
-        let text = "A restore or a rollback may have given back access that was taken away. Review it.";
+        let text = "A restore or a rollback may have given back access that was taken away. Review it, and the \
+                    cluster's keys in `ozone admin key list`.";
         problems.push(Code::RevocationReview.with(text));
     }
 }

@@ -15,7 +15,7 @@ use crate::core::Command;
 use crate::core::marks::MarkChange;
 use crate::executor::ScmExecutor;
 use crate::scm::storage_error;
-use crate::security::tokens;
+use crate::security::{tokens, trust};
 use crate::server::open_member;
 use crate::tables::host::Host;
 use crate::tables::security::NamedRow;
@@ -57,6 +57,12 @@ pub async fn invite_managers(
 ) -> Result<Option<(Vec<String>, JoinToken)>> {
     let invite = async |group: &Group<ScmExecutor>| {
         group.read_barrier().await?;
+        // ORDER: the import may replace the root, which the token names.
+        let import = trust::import_after_restore(&*group.store(), config, credentials.cluster, env)?;
+        if let Some(import) = import {
+            group.propose(None, Command::Security(import)).await?;
+            group.read_barrier().await?;
+        }
         let store = group.store();
         let own = config.advertised_address();
         let roles = Host::all(&*store).map_err(storage_error)?.into_iter().flat_map(|(_, host)| host.roles);

@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::keyring::Purpose;
 use ozone_common::{Error, Result};
 use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{SyncTrust, Trust, TrustUpdate};
 use ozone_rpc::pki::{CertificateRole, Subject};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Poll, first_certificate, issued, read, roots_pem, secrets, seed, submit};
+use super::{Poll, first_certificate, generate_key, issued, read, roots_pem, secrets, seed, submit};
+use crate::config::Config;
 use crate::core::security::holders::require_unrevoked;
 use crate::core::security::{Enrollee, Failure, SecurityChange};
 use crate::rollback;
-use crate::scm::Scm;
+use crate::scm::{Scm, storage_error};
 use crate::tables::security::{self, Holder, NamedRow, Revocation, Secrets, Stage};
 
 /// LIMIT: the maximum size of a reported certificate in PEM, in bytes.
@@ -47,6 +51,20 @@ pub(crate) async fn sync(scm: &Scm, caller: &Subject, request: &SyncTrust) -> Re
 pub(crate) async fn for_backup(scm: &Scm) -> Result<Trust> {
     super::prepare(scm).await?;
     read(scm, |view| trust(view, security::version(view)?, &Secrets::read(view)?, CertificateRole::Scm))
+}
+
+/// Returns the import that brings the roots and keys of a restored backup up to date, if `view` has those.
+pub(crate) fn import_after_restore(
+    view: &dyn Read,
+    config: &Config,
+    cluster: ClusterId,
+    env: &Env,
+) -> Result<Option<SecurityChange>> {
+    let is_restored = security::is_restored(view).map_err(storage_error)?;
+    let Some(seed) = config.seed.as_ref().filter(|_| is_restored) else { return Ok(None) };
+    let mut seed = seed::parse(seed, cluster)?;
+    seed.defaults = Purpose::ALL.map(|purpose| generate_key(env, purpose)).into();
+    Ok(Some(SecurityChange::Import(seed)))
 }
 
 /// Returns the interval between two polls of a node.

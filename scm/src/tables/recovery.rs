@@ -39,11 +39,13 @@ impl Recovery {
     }
 }
 
-/// Adds the row with which an SCM that is restored from a backup accepts its older state by itself.
+/// Makes an SCM that is restored from a backup accept its older state by itself, and take its roots and keys from its
+/// seed.
 ///
 /// # Errors
 /// Fails if the view cannot be read.
 pub fn mark_restored(view: &dyn Read, batch: &mut Batch) -> Result<()> {
     Recovery { is_requested: true, ..Recovery::read(view)? }.put(batch);
+    super::security::mark_restored(batch);
     Ok(())
 }

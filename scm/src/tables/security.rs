@@ -141,13 +141,22 @@ impl Secrets {
 }
 
 /// Returns the trust version, which grows with every change to the roots, keys or revocations. It is 0 until a seed has
-/// been imported.
+/// been imported, and again from the restore of a backup to the next import.
 pub fn version(view: &dyn Read) -> Result<u64> {
     view.get(SEQUENCES, VERSION)?.map_or(Ok(0), |value| decode_u64(SEQUENCES, &value))
 }
 
 pub(crate) fn put_version(batch: &mut Batch, version: u64) {
     batch.put(SEQUENCES, VERSION, version.to_be_bytes().to_vec());
+}
+
+/// Returns whether the roots and keys are those of a restored backup, which the next import brings up to date.
+pub(crate) fn is_restored(view: &dyn Read) -> Result<bool> {
+    Ok(version(view)? == 0 && view.get(SEQUENCES, SECRETS)?.is_some())
+}
+
+pub(super) fn mark_restored(batch: &mut Batch) {
+    batch.delete(SEQUENCES, VERSION);
 }
 
 /// A node's or an admin's certificate, with the fields on which the state machine decides.

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use ozone_client::proto::scm::v1::{AuthoritySeed, Trust};
+use ozone_client::proto::scm::v1::{AuthoritySeed, KeyVersion, Trust};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_common::keyring::Purpose;
 use ozone_common::{Error, Result};
 use ozone_rpc::pki::CertificateRole;
 use prost::Message;
@@ -36,6 +37,41 @@ fn merge(merged: &mut Trust, other: &Trust) {
     let revoked = &mut merged.seed.get_or_insert_default().revoked;
     let known: std::collections::BTreeSet<String> = revoked.iter().cloned().collect();
     revoked.extend(other.revoked.iter().filter(|id| !known.contains(*id)).cloned());
+}
+
+/// Returns the versions of a purpose's key in `trust`.
+fn versions(trust: &Trust, purpose: Purpose) -> Vec<KeyVersion> {
+    let keys = trust.seed.as_ref().map_or(&trust.keys, |seed| &seed.keys);
+    keys.iter().filter(|key| key.purpose == purpose.name()).cloned().collect()
+}
+
+/// Gives the seed of `merged` the keys of the newest of the host's `stored` trusts, for each purpose. If none is as new
+/// as the backup, the backup's keys may have been stolen and replaced since, so the purpose gets a new key. Other
+/// versions are dropped, unless they protect stored data.
+fn use_newest_keys(merged: &mut Trust, stored: &[Trust], backup: &Trust, env: &Env) {
+    for purpose in Purpose::ALL {
+        let knows = |trust: &&Trust| trust.version >= backup.version && !versions(trust, purpose).is_empty();
+        let newest = match stored.iter().rev().filter(knows).max_by_key(|trust| trust.version) {
+            Some(trust) => {
+                merged.version = merged.version.max(trust.version);
+                versions(trust, purpose)
+            }
+            None => {
+                let mut secret = vec![0; 32];
+                env.rng.fill(&mut secret);
+                let id = (env.rng.next_u64() as u32).max(1);
+                vec![KeyVersion { purpose: purpose.name().to_owned(), id, secret: secret.into(), current: true }]
+            }
+        };
+        let mut others = versions(merged, purpose);
+        if others == newest {
+            continue;
+        }
+        others.retain(|key| purpose.protects_stored_data() && newest.iter().all(|new| new.id != key.id));
+        let keys = &mut merged.seed.get_or_insert_default().keys;
+        keys.retain(|key| key.purpose != purpose.name());
+        keys.extend(others.into_iter().map(|key| KeyVersion { current: false, ..key }).chain(newest));
+    }
 }
 
 impl RestoredCertificates {
@@ -93,12 +129,11 @@ impl RestoredCertificates {
         if let Some(copy) = settings.authority_directory().filter(|_| settings.disk_for(SCM).is_some()) {
             stored.extend(Directory::new(&copy, env).trust()?.filter(|(id, _)| *id == cluster).map(|(_, trust)| trust));
         }
-        // The host's own seed is at least as new as the backup's, so its root and its current keys win. A revoked SCM has
-        // given up the root's key.
+        // The roots of the newest seed win. A revoked SCM has given up the root's key.
         let is_complete =
             |it: &&Trust| it.seed.as_ref().is_some_and(|it| it.root.is_empty() || !it.root_key.is_empty());
-        let newest = stored.iter().rev().filter(is_complete).max_by_key(|trust| trust.version);
-        let mut merged = newest.or(backup.iter().find(is_complete)).cloned();
+        let seeds = stored.iter().chain(&backup).rev().filter(is_complete);
+        let mut merged = seeds.max_by_key(|trust| trust.version).cloned();
         if merged.is_none() && holders.is_empty() {
             merged = Some(Trust::default());
         }
@@ -111,6 +146,9 @@ impl RestoredCertificates {
         let has_seed = merged.seed.is_some();
         backup.iter().chain(&stored).for_each(|other| merge(&mut merged, other));
         let restored = restored.filter(|_| has_seed);
+        if let (Some(_), Some(backup)) = (restored, &backup) {
+            use_newest_keys(&mut merged, &stored, backup, env);
+        }
         let admin = Directory::new(&base.join(ADMIN_DIRECTORY), env);
         if restored.is_some() && admin.identity().is_ok_and(|identity| identity.is_none()) {
             let id = settings.scm.admins.first().cloned().unwrap_or_else(|| "root".to_owned());
@@ -143,9 +181,6 @@ impl RestoredCertificates {
 
 #[cfg(test)]
 mod tests {
-    use ozone_client::proto::scm::v1::KeyVersion;
-    use ozone_common::keyring::Purpose;
-
     use super::*;
 
     #[test]
@@ -171,8 +206,14 @@ mod tests {
             assert_eq!(directory(name).identity().unwrap().unwrap().subject.cluster, issuer.cluster, "{name}");
         }
         let seed = directory("scm").trust().unwrap().unwrap().1.seed.unwrap();
-        assert!(seed.keys.contains(&KeyVersion { current: false, ..newer }));
-        assert_eq!((seed.keys.len(), seed.revoked), (Purpose::ALL.len() + 1, vec!["stolen".to_owned()]));
+        assert!(seed.keys.contains(&newer));
+        // The host knows nothing about the other purposes, so the backup's keys only decrypt.
+        for key in Trust::decode(&backup[..]).unwrap().seed.unwrap().keys {
+            let is_needed = key.purpose.parse().is_ok_and(Purpose::protects_stored_data);
+            let kept = seed.keys.iter().find(|other| other.secret == key.secret);
+            assert_eq!(kept.map(|key| key.current), is_needed.then_some(false), "{}", key.purpose);
+        }
+        assert_eq!((seed.keys.len(), seed.revoked), (Purpose::ALL.len() + 2, vec!["stolen".to_owned()]));
         assert_eq!(directory("s3g").trust().unwrap().unwrap().1, gateway);
         assert_eq!(plan(issuer.cluster).unwrap().paths(), Vec::<PathBuf>::new());
 

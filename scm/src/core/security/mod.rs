@@ -34,7 +34,7 @@ pub struct Seed {
     pub roots: Vec<Root>,
     /// The keys, with exactly one active key for each of their purposes.
     pub keys: Vec<KeyVersion>,
-    /// Newly generated keys. Each is used only if its purpose has no other key, or the seed adds a revocation.
+    /// Newly generated keys. Each is used only if its purpose has no other key, or a rotation has to be repeated.
     pub defaults: Vec<KeyVersion>,
     /// The revoked IDs.
     pub revoked: Vec<String>,
@@ -64,8 +64,8 @@ pub struct Revoke {
 /// A change to the security state.
 #[derive(Clone, Debug)]
 pub enum SecurityChange {
-    /// Imports a seed. After the first import, this adds only revocations, keys that protect stored data, and keys of
-    /// new purposes, all of which an SCM that was restored from a backup may lack.
+    /// Imports a seed. If it is newer than the tables, its keys replace theirs, and after a restore also its roots.
+    /// Otherwise this adds only revocations, keys that protect stored data, and keys of new purposes.
     Import(Seed),
     /// Stores a join token.
     CreateToken(Token),
@@ -179,8 +179,9 @@ pub fn rows(view: &dyn Read, now_ms: u64, change: SecurityChange) -> Result<Batc
     // The version follows the time, so that an SCM on restored state does not use a version again for other contents.
     let version = security::version(view)?.saturating_add(1).max(now_ms);
     let mut tx = Transaction { view, now_ms, version, secrets: before.clone(), has_revoked: false, rows: Batch::new() };
+    let ends_restore = matches!(change, SecurityChange::Import(_)) && security::is_restored(view)?;
     match change {
-        SecurityChange::Import(seed) => tx.import(seed)?,
+        SecurityChange::Import(seed) => tx.import(seed, ends_restore)?,
         SecurityChange::CreateToken(token) => tx.create_token(&token)?,
         SecurityChange::DeleteToken(name) => tx.delete_token(&name)?,
         SecurityChange::Enroll { enrollee, token_hash } => tx.enroll(enrollee, token_hash)?,
@@ -202,7 +203,7 @@ pub fn rows(view: &dyn Read, now_ms: u64, change: SecurityChange) -> Result<Batc
             tx.delete_future_tokens()?;
         }
     }
-    if tx.has_revoked || tx.secrets != before {
+    if ends_restore || tx.has_revoked || tx.secrets != before {
         tx.secrets.put(&mut tx.rows);
         security::put_version(&mut tx.rows, version);
     }

@@ -45,6 +45,12 @@ impl Fixture {
         Ok(())
     }
 
+    fn mark_restored(&self) {
+        let mut batch = Batch::new();
+        crate::mark_restored(&self.store, &mut batch).unwrap();
+        self.store.write(&batch).unwrap();
+    }
+
     fn secrets(&self) -> Secrets {
         Secrets::read(&self.store).unwrap()
     }
@@ -248,6 +254,57 @@ fn restored_tables_keep_a_pending_data_key_and_replace_the_keys_of_a_revoked_nod
         };
         assert_eq!(stages("token"), [(0, Stage::Active), (2, Stage::Pending)]);
         assert_eq!(stages("stored"), [(0, Stage::Active), (1, Stage::Replaced), (2, Stage::Pending)]);
+    }
+}
+
+#[test]
+fn older_tables_follow_a_newer_seed_and_keep_their_data_keys() {
+    use Stage::{Active, Pending, Replaced};
+    let replaced = |purpose, id| KeyVersion { stage: Replaced.into(), ..key(purpose, id) };
+    let rotated = vec![key("token", 1), replaced("stored", 0), key("stored", 1)];
+    let diverged = vec![key("token", 1), key("stored", 1)];
+    let interrupted = vec![key("token", 1), replaced("token", 2), key("stored", 0)];
+    let followed = [(0, Replaced), (1, Active)];
+    let cases: [(bool, _, &[_], &[_]); 6] = [
+        (true, rotated.clone(), &[(1, Active)], &followed),
+        (true, diverged.clone(), &[(1, Active)], &followed),
+        (true, interrupted.clone(), &[(1, Active), (2, Replaced), (9, Pending)], &[(0, Active)]),
+        // Without a restore, only its data keys can prove that a seed is newer.
+        (false, rotated, &[(1, Active)], &followed),
+        (false, diverged, &[(0, Active)], &[(0, Active), (1, Replaced)]),
+        (false, interrupted, &[(0, Active)], &[(0, Active)]),
+    ];
+    for (is_restored, keys, token, stored) in cases {
+        let fixture = Fixture::new();
+        if is_restored {
+            fixture.mark_restored();
+        }
+        let seed = Seed { keys, defaults: PURPOSES.map(|name| key(name, 9)).into(), ..Seed::default() };
+        fixture.run(SecurityChange::Import(seed.clone())).unwrap();
+        let secrets = fixture.secrets();
+        let stages = |purpose: &str| -> Vec<(u32, Stage)> {
+            secrets.keys.iter().filter(|key| key.purpose == purpose).map(|key| (key.id, key.stage())).collect()
+        };
+        assert_eq!((&stages("token")[..], &stages("stored")[..]), (token, stored), "{is_restored} {seed:?}");
+
+        // The next leader has the same seed, which must not undo a later rotation.
+        fixture.run(SecurityChange::PublishKeys(vec![key("token", 5)])).unwrap();
+        fixture.run(SecurityChange::ActivateKey { purpose: "token".into(), id: 5 }).unwrap();
+        assert!(rows(&fixture.store, fixture.now_ms, SecurityChange::Import(seed)).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn restored_tables_trust_the_roots_of_the_seed() {
+    let replaced = Root { stage: Stage::Replaced.into(), private_key: String::new(), is_untracked: true, ..root(0) };
+    for (roots, tokens) in [(vec![root(0)], 1), (vec![replaced, root(1)], 1), (vec![root(1)], 0)] {
+        let fixture = Fixture::new();
+        fixture.create_token(1, 1).unwrap();
+        fixture.mark_restored();
+        fixture.run(SecurityChange::Import(Seed { roots: roots.clone(), ..Seed::default() })).unwrap();
+        let found = fixture.secrets().roots.into_iter().map(|root| Root { since_ms: 0, version: 0, ..root });
+        assert_eq!((found.collect::<Vec<_>>(), Token::count(&fixture.store).unwrap()), (roots, tokens));
+        assert!(!security::is_restored(&fixture.store).unwrap());
     }
 }
 

@@ -47,12 +47,28 @@ pub fn dependents(view: &dyn Read, root: &Root, now_ms: u64) -> ozone_kvstore::R
 }
 
 impl Transaction<'_> {
+    /// `is_restored` says that the tables come from a backup. The restore has then put the newest keys into the seed.
     pub(super) fn import(
         &mut self,
         Seed { roots, keys, defaults, revoked, holders, tokens }: Seed,
+        is_restored: bool,
     ) -> Result<(), Failure> {
         let since_ms = self.now_ms;
         let version = self.version;
+        let mut interrupted = Vec::new();
+        if is_restored {
+            self.follow_roots(&roots)?;
+        }
+        if is_restored || self.is_continued_by(&keys) {
+            for active in keys.iter().filter(|key| key.stage() == Stage::Active) {
+                let versions = Vec::from_iter(keys.iter().filter(|key| key.purpose == active.purpose));
+                self.follow_keys(&versions);
+                // A seed does not mark the pending key, but lists it last.
+                if versions.last() != Some(&active) {
+                    interrupted.push(active.purpose.clone());
+                }
+            }
+        }
         let before = self.secrets.clone();
         if before.keys.is_empty() {
             self.secrets.roots = roots.into_iter().map(|root| Root { since_ms, version, ..root }).collect();
@@ -87,7 +103,57 @@ impl Transaction<'_> {
             }
         }
         // The tables are older than a revocation, so its subject may know their active keys.
-        if self.has_revoked { self.publish_keys(successors) } else { Ok(()) }
+        successors.retain(|key| self.has_revoked || interrupted.contains(&key.purpose));
+        self.publish_keys(successors)
+    }
+
+    /// Returns whether `keys` come from a later state than the tables. Keys that protect stored data are never dropped,
+    /// so that holds if `keys` has all of the tables', and has activated another one.
+    fn is_continued_by(&self, keys: &[KeyVersion]) -> bool {
+        let mut stored = self.secrets.keys.iter().filter(|key| key.permanent).peekable();
+        stored.peek().is_some()
+            && stored.all(|own| keys.iter().any(|key| key.purpose == own.purpose && key.id == own.id))
+            && keys.iter().any(|key| key.permanent && key.stage() == Stage::Active && !self.has_key(key))
+    }
+
+    /// Replaces the keys of one purpose with its `newer` versions. Keys that protect stored data stay, to decrypt.
+    fn follow_keys(&mut self, newer: &[&KeyVersion]) {
+        let (now_ms, version) = (self.now_ms, self.version);
+        let is_purpose = |key: &KeyVersion| newer.iter().any(|other| other.purpose == key.purpose);
+        let (own, mut keys): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.secrets.keys).into_iter().partition(is_purpose);
+        let only_own = own.iter().filter(|key| key.permanent && newer.iter().all(|other| other.id != key.id));
+        let only_own = only_own.map(|key| KeyVersion { stage: Stage::Replaced.into(), ..key.clone() });
+        for key in only_own.chain(newer.iter().map(|key| (*key).clone())) {
+            let unchanged = own.iter().find(|other| other.id == key.id && other.stage == key.stage);
+            keys.push(unchanged.cloned().unwrap_or(KeyVersion { since_ms: now_ms, version, ..key }));
+        }
+        self.secrets.keys = keys;
+    }
+
+    /// Replaces the roots with those of a `newer` state, so that a retired root and its join tokens stay retired.
+    fn follow_roots(&mut self, newer: &[Root]) -> Result<(), Failure> {
+        let (since_ms, version) = (self.now_ms, self.version);
+        let own = self.secrets.roots.clone();
+        let find = |root: &Root| own.iter().find(|other| other.fingerprint == root.fingerprint);
+        let Some(active) = newer.iter().find(|root| root.stage() == Stage::Active) else { return Ok(()) };
+        self.secrets.roots = match find(active).map(Root::stage) {
+            // A backup reads the seed just before the tables, which can thus be ahead of it.
+            Some(Stage::Replaced) => return Ok(()),
+            Some(Stage::Active) => newer.iter().filter_map(find).cloned().collect(),
+            Some(Stage::Pending) | None => Vec::from_iter(newer.iter().map(|root| {
+                let unchanged = find(root).filter(|other| other.stage == root.stage);
+                unchanged.cloned().unwrap_or_else(|| Root { since_ms, version, ..root.clone() })
+            })),
+        };
+        // The seed lists its active root last, but the tables list the oldest first.
+        self.secrets.roots.sort_by_key(|root| root.stage() == Stage::Pending);
+        for (name, token) in Token::all(self.view)? {
+            if self.secrets.roots.iter().all(|root| root.fingerprint != token.root) {
+                Token::delete(&mut self.rows, &name);
+            }
+        }
+        Ok(())
     }
 
     fn has_key(&self, key: &KeyVersion) -> bool {
