@@ -66,6 +66,9 @@ pub(crate) struct BlockClaims {
     /// The proxy user that acted for `user`, or empty.
     #[prost(string, tag = "13")]
     pub real_user: String,
+    /// The ID of the access key from which the client's delegation token comes, or empty.
+    #[prost(string, tag = "31")]
+    pub access_key: String,
     /// The IP address of the client to which the token was issued.
     #[prost(string, tag = "14")]
     pub client_address: String,

@@ -31,10 +31,12 @@ mod service;
 pub mod tables;
 
 pub use self::core::identity::carry_over::{KeptRevoked, NewerState, RestoredBackup, mark_restored};
+pub use self::core::identity::lost_rules::LostRules;
 pub use self::core::identity::policy::PER_IDENTITY_MAX;
 pub use background::ranger::RangerSource;
 pub use config::Config;
 pub use prepare::accounts::{account_refusal, is_local_user, login_refusal};
+pub use prepare::operations::PREFIX_RESTORE;
 pub use prepare::site::check_site_rules;
 pub use server::{Handle, check_files, init, init_member, member_config, recover, start};
 pub use service::{

@@ -7,26 +7,31 @@ use ozone_common::telemetry::{AuditBatch, Audited, Outcome, Paths, Protocol, Sou
 use ozone_common::{Error, ErrorCode};
 
 use crate::error::{S3Code, S3Error};
+use crate::route::percent_decode;
 
-/// Starts the records of a request by a user with an access key. Either is empty if it is unknown.
-pub(crate) fn records<'a>(
-    signer: (&'a str, &'a str),
-    op: &'static str,
-    request_id: &'a str,
-    client: IpAddr,
-) -> AuditBatch<'a> {
+/// Decodes the path of a URL, or a part of it, for an audit record. A malformed one is returned as it is.
+pub fn decode_url_path(path: &str) -> String {
+    percent_decode(path.as_bytes(), false)
+        .map_or_else(|_| path.to_owned(), |it| String::from_utf8_lossy(&it).into_owned())
+}
+
+/// The user of a request, the access key that she presented, and the key that started its session. Each can be empty.
+pub(crate) type Signer<'a> = (&'a str, &'a str, &'a str);
+
+/// Starts the records of a request.
+pub(crate) fn records<'a>(signer: Signer<'a>, op: &'static str, request_id: &'a str, client: IpAddr) -> AuditBatch<'a> {
     records_with_paths(signer, op, request_id, client, Paths::default())
 }
 
 /// Like [`records`], for a request that has further paths.
 pub(crate) fn records_with_paths<'a>(
-    (who, access_key): (&'a str, &'a str),
+    (who, access_key, origin_key): Signer<'a>,
     op: &'static str,
     request_id: &'a str,
     client: IpAddr,
     paths: Paths<'a>,
 ) -> AuditBatch<'a> {
-    let source = Source { real_user: "", access_key, client: Some(client), protocol: Protocol::S3 };
+    let source = Source { real_user: "", access_key, origin_key, client: Some(client), protocol: Protocol::S3 };
     AuditBatch::new(Audited { role: "s3g", who, op, request_id, source, paths })
 }
 

@@ -28,7 +28,7 @@ use crate::minio::health::Check;
 use crate::op::{self, Admission, Backend, CrossOrigin, Request};
 use crate::proxy::{AddressRange, Forwarded, read_forwarded};
 use crate::response::{Payload, Response};
-use crate::route::{self, Op, Query, Target, percent_decode};
+use crate::route::{self, Op, Query, Target};
 use crate::{catalog, minio, sts};
 
 static REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -104,10 +104,9 @@ impl RequestInfo {
     /// Returns the request's target as the OM's records name it, or the URL's path if it has no valid bucket.
     fn resource(&self, uri: &Uri) -> String {
         let Some(bucket) = &self.bucket else { return uri.path().to_owned() };
-        let encoded = self.encoded_key(uri).as_bytes();
-        let key = percent_decode(encoded, false).unwrap_or_else(|_| encoded.to_vec());
+        let key = audit::decode_url_path(self.encoded_key(uri));
         let slash = if key.is_empty() { "" } else { "/" };
-        format!("/{}/{bucket}{slash}{}", self.volume(), String::from_utf8_lossy(&key))
+        format!("/{}/{bucket}{slash}{key}", self.volume())
     }
 }
 
@@ -140,7 +139,7 @@ pub(crate) async fn handle_request<B: Backend>(
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &connection, &id, &mut info).await;
     let outcome = outcome.map_err(|error| minio::explain(error, uri.path(), info.is_virtual_hosted));
-    audit_request(&info, &uri, &id, peer.client, &outcome, gateway.shared.config.audit_reads);
+    audit_request(&gateway, &info, &uri, &id, peer.client, &outcome);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
         false => {
@@ -468,14 +467,15 @@ pub(crate) fn error_response(error: S3Error, resource: &str, id: &str, is_head: 
 
 /// Writes an audit record if a mutating request failed or any request was denied, and for every read if `audit_reads`
 /// is set.
-fn audit_request(
+fn audit_request<B: Backend>(
+    gateway: &Gateway<B>,
     info: &RequestInfo,
     uri: &Uri,
     id: &str,
     client: IpAddr,
     outcome: &S3Result<Response>,
-    audit_reads: bool,
 ) {
+    let audit_reads = gateway.shared.config.audit_reads;
     let error = outcome.as_ref().err();
     let is_change = info.op.is_some_and(Op::is_mutating);
     // An STS request writes its own record if it succeeds.
@@ -485,12 +485,18 @@ fn audit_request(
     }
     let signer = match info.identity.as_ref().filter(|identity| !identity.access_key().is_empty()) {
         Some(identity) => identity.signer(),
-        None => (info.claim.user.as_deref().unwrap_or_default(), info.claim.access_key.as_str()),
+        None => (
+            info.claim.user.as_deref().unwrap_or_default(),
+            info.claim.access_key.as_str(),
+            info.claim.origin_key.as_str(),
+        ),
     };
     // Websites and CORS preflights have no S3 operation.
     let op = info.op.map_or(if error.is_some() { "Authenticate" } else { "WebRequest" }, Op::name);
     let from = info.copy_source.as_ref().map(|name| format!("/{}/{}", info.volume(), String::from_utf8_lossy(name)));
-    let paths = Paths { from: from.as_deref().unwrap_or_default(), ..Paths::default() };
+    let bucket = info.bucket.as_ref().map(|name| gateway.shared.bucket_cache.behind_link(info.volume(), name.as_str()));
+    let paths =
+        Paths { from: from.as_deref().unwrap_or_default(), to: "", bucket: bucket.as_deref().unwrap_or_default() };
     let (mut records, resource) = (audit::records_with_paths(signer, op, id, client, paths), info.resource(uri));
     match outcome {
         Ok(response) => {

@@ -24,7 +24,7 @@ const ENCRYPTED: char = 'e';
 const REAL_USER: char = 'r';
 const ACCESS_KEY: char = 'i';
 const ORIGIN_KEY: char = 'n';
-const ORIGIN_KEY_MS: char = 'm';
+const CREDENTIAL_ORIGIN: char = 'm';
 const GROUP: char = 'g';
 const SESSION: char = 's';
 const DELEGATION_TOKEN: char = 't';
@@ -132,10 +132,15 @@ impl CallContext {
         self.with_fields([(ACCESS_KEY, id)])
     }
 
-    /// Names the permanent access key behind a console's login, as the OM has reported it. A restore that the operation
-    /// starts ends with that key.
-    pub fn with_origin_key(self, access_key: &str, origin_ms: u64) -> Self {
-        self.with_fields([(ORIGIN_KEY, access_key), (ORIGIN_KEY_MS, &origin_ms.to_string())])
+    /// Names the permanent access key behind a session or a console's login, for the audit log.
+    pub fn with_origin_key(self, access_key: &str) -> Self {
+        self.with_fields([(ORIGIN_KEY, access_key)])
+    }
+
+    /// Repeats the origin that the OM has reported for a console's login. A restore that the operation starts ends with
+    /// that login's credential.
+    pub fn with_credential_origin(self, origin: &str) -> Self {
+        self.with_fields([(CREDENTIAL_ORIGIN, origin)])
     }
 
     /// Marks the operation as made in an STS session, with the groups that an identity provider asserted and the policy
@@ -223,7 +228,7 @@ impl CallContext {
                 REAL_USER => origin.real_user = value.to_owned(),
                 ACCESS_KEY => origin.access_key = value.to_owned(),
                 ORIGIN_KEY => origin.origin_key = value.to_owned(),
-                ORIGIN_KEY_MS => origin.origin_key_ms = value.parse().unwrap_or(0),
+                CREDENTIAL_ORIGIN => origin.credential_origin = value.to_owned(),
                 GROUP => origin.groups.push(value.to_owned()),
                 SESSION => (origin.session, origin.session_policy) = (true, value.to_owned()),
                 DELEGATION_TOKEN => origin.delegation_token = true,

@@ -33,7 +33,11 @@ impl Scm {
     }
 
     async fn call(&self, ctx: &CallContext, op: scm_request::Op) -> Result<scm_response::Op, Error> {
-        let client = ctx.origin().map(|it| scm::ConsoleClient { address: it.address, access_key: it.access_key });
+        let client = ctx.origin().map(|it| scm::ConsoleClient {
+            address: it.address,
+            access_key: it.access_key,
+            origin_key: it.origin_key,
+        });
         let request = ScmRequest { op: Some(op), client }.to_bytes();
         let options = ctx.options();
         let mut backoff = Backoff::default();

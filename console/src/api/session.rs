@@ -188,7 +188,7 @@ async fn log_in_with_password(
 async fn start_session(state: &State, origin: &Origin, credential: Credential) -> Result<Response, ApiError> {
     let (caller, login) = auth::log_in(state, origin, credential).await?;
     let access_key = &caller.credential.access_key;
-    auth::audit(origin, (&caller.user, access_key), "LOGIN", access_key, Outcome::Success);
+    auth::audit(origin, (&caller.user, access_key, &login.origin_key), "LOGIN", access_key, Outcome::Success);
     let secrets = state.auth.sessions.start(caller.credential.clone(), login);
     let cookie = set_cookie(cookie_name(&state.config, origin), Some(secrets.cookie));
     Ok(([(SET_COOKIE, cookie)], Json(Login { csrf_token: secrets.token, session: caller.into() })).into_response())
@@ -206,7 +206,8 @@ async fn log_out(state: State, Extension(origin): Extension<Origin>, headers: He
     let session = state.auth.sessions.find(&name, &headers, TokenCheck::Change)?;
     state.auth.sessions.end(session.key);
     let access_key = &session.credential.access_key;
-    auth::audit(&origin, (&session.login.user, access_key), "LOGOUT", access_key, Outcome::Success);
+    let signer = (&*session.login.user, access_key.as_str(), &*session.login.origin_key);
+    auth::audit(&origin, signer, "LOGOUT", access_key, Outcome::Success);
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, set_cookie(name, None))]).into_response())
 }
 
@@ -260,7 +261,7 @@ async fn finish_oidc_login(
         outcome.inspect_err(|error| {
             let code = if error.status.is_client_error() { ErrorCode::Unauthenticated } else { ErrorCode::Unavailable };
             let error = Error::new(code, error.message.clone());
-            auth::audit(&origin, ("", ""), "LOGIN", &state.config.oidc.issuer, Outcome::Failure(&error));
+            auth::audit(&origin, ("", "", ""), "LOGIN", &state.config.oidc.issuer, Outcome::Failure(&error));
         })
     };
     // No access key contains a space, so a chosen `flow` cannot affect the limit of a key.

@@ -58,7 +58,8 @@ impl Caller {
         let timeout = state.config.request_timeout.duration();
         let mut context = super::context(origin, Some(login.user.as_str().into()), timeout)
             .with_access_key(&credential.access_key)
-            .with_origin_key(&login.origin_key, login.origin_key_ms);
+            .with_origin_key(&login.origin_key)
+            .with_credential_origin(&login.credential_origin);
         // A key that expires has the limits of a session, so that it cannot create a credential that outlives it.
         if credential.session_token.is_some() || login.expires_ms != 0 {
             context = context.with_session(&login.asserted_groups, Some(&login.session_policy));
@@ -115,7 +116,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
             let resource = format!("{} {}", parts.method, route.as_str());
             super::audit(
                 origin,
-                (&caller.user, &caller.credential.access_key),
+                (&caller.user, &caller.credential.access_key, &caller.context.origin().unwrap_or_default().origin_key),
                 "ADMIN_REQUEST",
                 &resource,
                 Outcome::Failure(&error),

@@ -145,15 +145,18 @@ async fn resume(
     let age = state.env.clock.boot().saturating_sub(session.verified_at);
     let has_grace = survives_outage && age < OUTAGE_GRACE;
     let timeout = if has_grace { OUTAGE_VERIFY_TIMEOUT } else { VERIFY_TIMEOUT };
+    let ended = || {
+        sessions.end(session.key);
+        ApiError::unauthenticated("the session's credential was revoked or has expired; log in again")
+    };
     let login = match verify(state, origin, &session.credential, timeout).await {
+        // A key works again after a suspension, but the logins with it do not.
+        Ok(login) if login.credential_origin != session.login.credential_origin => return Err(ended()),
         Ok(login) => {
             sessions.record_verification(session.key, login.clone());
             login
         }
-        Err(error) if error.status == StatusCode::UNAUTHORIZED => {
-            sessions.end(session.key);
-            return Err(ApiError::unauthenticated("the session's credential was revoked or has expired; log in again"));
-        }
+        Err(error) if error.status == StatusCode::UNAUTHORIZED => return Err(ended()),
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && has_grace => session.login,
         Err(error) => return Err(error),
     };
@@ -212,10 +215,10 @@ fn basic_credential(headers: &HeaderMap) -> Result<Option<Credential>, ApiError>
     parse().map(Some).ok_or_else(malformed)
 }
 
-/// Writes the audit record of a decision that the console makes itself.
+/// Writes the audit record of a decision that the console makes itself. The names are those of [`Source`].
 pub(crate) fn audit(
     origin: &Origin,
-    (user, access_key): (&str, &str),
+    (user, access_key, origin_key): (&str, &str, &str),
     op: &'static str,
     resource: &str,
     outcome: Outcome<'_>,
@@ -223,6 +226,6 @@ pub(crate) fn audit(
     let record = Record { role: "console", who: user, op, resource: &resource, outcome, request_id: &request_id() };
     audit_from(
         &record,
-        Source { real_user: "", access_key, client: Some(origin.address), protocol: Protocol::Console },
+        Source { real_user: "", access_key, origin_key, client: Some(origin.address), protocol: Protocol::Console },
     );
 }

@@ -19,6 +19,7 @@ use ozone_common::limits::USER_LENGTH_MAX;
 pub(crate) use ozone_common::telemetry::Protocol;
 use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::https::may_carry_secret;
 use ozone_rpc::login_throttle::Client;
 use ozone_rpc::socket_owner::SocketOwner;
 
@@ -43,8 +44,17 @@ pub(crate) struct Origin {
     pub address: IpAddr,
     pub owner: SocketOwner,
     pub protocol: Protocol,
-    /// Whether the connection uses TLS or SASL's `privacy`.
+    /// Whether the client's requests and its file data are encrypted, with TLS or SASL's `privacy`.
     pub is_encrypted: bool,
+    /// Whether this connection may carry a secret, because it is encrypted or on loopback.
+    pub is_private: bool,
+}
+
+impl Origin {
+    /// Describes a connection that carries both requests and file data, or is not encrypted.
+    pub const fn new(address: IpAddr, owner: SocketOwner, protocol: Protocol, is_encrypted: bool) -> Self {
+        Self { address, owner, protocol, is_encrypted, is_private: may_carry_secret(is_encrypted, address) }
+    }
 }
 
 /// An authenticated client.
@@ -133,7 +143,7 @@ pub(crate) fn audit_refusal_with_key(origin: Origin, user: &str, access_key: Opt
     let outcome = Outcome::Failure(&error);
     let record = Record { role: "fs", who, op: "AUTHENTICATE", resource: &"", outcome, request_id: "" };
     let (access_key, client) = (access_key.unwrap_or_default(), Some(origin.address));
-    audit_from(&record, Source { real_user: "", access_key, client, protocol: origin.protocol });
+    audit_from(&record, Source { access_key, client, protocol: origin.protocol, ..Source::default() });
 }
 
 /// Returns the first component of a Kerberos principal, for a name that is claimed and not verified.
@@ -202,7 +212,7 @@ mod tests {
                 let config = Config { security_enabled, simple_auth_networks, ..Config::default() };
                 let address: IpAddr = peer.parse().unwrap();
                 let allows = |owner| {
-                    let origin = Origin { address, owner, protocol: Protocol::Hdfs, is_encrypted: false };
+                    let origin = Origin::new(address, owner, Protocol::Hdfs, false);
                     check_simple_allowed(&config, origin).is_ok()
                 };
                 assert_eq!(allows(SocketOwner::User(0)), expected, "{peer}");

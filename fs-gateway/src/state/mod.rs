@@ -296,6 +296,9 @@ impl Gateway {
         if let Ok(address) = claims.client_address.parse() {
             ctx = ctx.with_origin(address, "");
         }
+        if !claims.access_key.is_empty() {
+            ctx = ctx.with_access_key(&claims.access_key);
+        }
         if claims.real_user.is_empty() { ctx } else { ctx.with_real_user(&claims.real_user) }
     }
 

@@ -14,6 +14,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from harness.dev import DevCluster
+from harness.program import attempt, program
+from harness.wait import wait_for
 from suites.access_model.protocols import Invalid, Refused
 
 # The number of changes in each check that are also searched by their path, user, key and time.
@@ -52,6 +54,15 @@ class Change:
             has_paths = not self.path or bool({self.path, *self.other_paths.values()} & {paths["resource"]})
         is_same = source == [self.user, self.access_key, self.client, self.protocol]
         return is_same and has_paths and self.outcome in (None, outcome)
+
+
+def wait_for_list_of_logs(cluster: DevCluster) -> None:
+    """Waits until the SCM of an upgraded cluster knows all logs from now on."""
+
+    def problems() -> str:
+        return attempt([program(), "admin", "audit", f"--since={now_ms()}"], cluster.environment).stderr
+
+    wait_for("a search lacks nothing", problems, expected="")
 
 
 class Ledger:
@@ -104,5 +115,6 @@ class Ledger:
         for record in random.Random(self.checked).sample(named, SEARCHES):
             options = [f"--path={record['resource']}", f"--user={record['user']}", f"--key={record['access_key']}"]
             selected = self.search(*options, f"--since={times[0]}")
-            if record not in selected or any(it["access_key"] != record["access_key"] for it in selected):
+            keys = [(it["access_key"], it.get("origin_key")) for it in selected]
+            if record not in selected or any(record["access_key"] not in it for it in keys):
                 problems["a search of the audit log selects other records"].append(f"{record}\n{selected}")

@@ -32,6 +32,8 @@ pub(super) struct AuditGuard<'a, L: Log> {
     copy_source: String,
     /// The key that a rename asks for.
     renamed_to: Option<Bytes>,
+    /// Whether a gateway creates the bucket of `fs.root`, which it does during the first call of any user.
+    creates_root: bool,
     is_finished: bool,
 }
 
@@ -51,7 +53,10 @@ impl<'a, L: Log> AuditGuard<'a, L> {
         let renamed_to = if let om_request::Op::RenameKey(request) = op { Some(request.to.clone()) } else { None };
         let copy_source = copy_source.filter(|_| identity.protocol == Protocol::S3).unwrap_or_default();
         let wrapped = wrapped.map(|op| operations::classify(&op).0);
-        Self { access, identity, action, wrapped, resource, items, copy_source, renamed_to, is_finished: false }
+        let creates_root =
+            matches!(op, om_request::Op::CreateBucket(it) if it.root_mode.is_some()) && identity.is_fs_gateway();
+        let is_finished = false;
+        Self { access, identity, action, wrapped, resource, items, copy_source, renamed_to, creates_root, is_finished }
     }
 
     /// Audits the call with its result.
@@ -64,16 +69,23 @@ impl<'a, L: Log> AuditGuard<'a, L> {
     }
 
     fn write(&self, action: Action, result: &Result<Bytes, Error>) {
-        let Identity { user, real_user, access_key, origin, protocol, rule_note, .. } = self.identity;
-        let source = Source { real_user, access_key, client: origin.address, protocol: *protocol };
+        if self.creates_root && !Outcome::from(result).is_denial() {
+            let outcome = result.as_ref().map_or_else(Outcome::Failure, |_| Outcome::AllowedBy("fs-root"));
+            return own_records("", action.name(), "").add(self.resource, "", outcome);
+        }
+        let Identity { user, real_user, access_key, key, origin, protocol, rule_note, .. } = self.identity;
+        let origin_key = &key.access_key;
+        let source = Source { real_user, access_key, origin_key, client: origin.address, protocol: *protocol };
         let request_id = &origin.request_id;
         let rules = rule_note.take();
+        let names_key = matches!(action, Action::GetSecret | Action::CreateExpiringKey);
         let reply = match result {
-            Ok(bytes) if action == Action::DeleteKeys || matches!(self.resource, Resource::Key(..)) => {
+            Ok(bytes) if names_key || action == Action::DeleteKeys || matches!(self.resource, Resource::Key(..)) => {
                 decode_reply(bytes.clone()).inspect_err(|error| tracing::error!(%error, "failed to audit a reply")).ok()
             }
             _ => None,
         };
+        let of_reply = reply.as_ref().and_then(operations::of_secret);
         let moved_to = match &reply {
             Some(Op::PathDeleted(deleted)) => Some(&deleted.trash).filter(|trash| !trash.is_empty()),
             _ => self.renamed_to.as_ref(),
@@ -83,9 +95,7 @@ impl<'a, L: Log> AuditGuard<'a, L> {
                 moved_to.map(|key| Resource::Key(volume.clone(), bucket.clone(), key.clone()).to_string()),
                 self.access.bucket_behind_link(volume, bucket),
             ),
-            Resource::Bucket(volume, bucket) if action == Action::StartRestore || self.items.resources().len() > 0 => {
-                (None, self.access.bucket_behind_link(volume, bucket))
-            }
+            Resource::Bucket(volume, bucket) => (None, self.access.bucket_behind_link(volume, bucket)),
             _ => (None, None),
         };
         let (to, bucket) = (to.as_deref().unwrap_or_default(), behind_link.as_deref().unwrap_or_default());
@@ -96,7 +106,8 @@ impl<'a, L: Log> AuditGuard<'a, L> {
             let (version, failure) = reply.as_ref().map_or(("", None), |reply| result_of_item(reply, index));
             let version = if version.is_empty() { self.items.version(index) } else { version };
             let error = failure.as_ref().or(result.as_ref().err());
-            batch.add(resource, version, error.map_or(Outcome::AllowedBy(rules.of(index)), Outcome::Failure));
+            let outcome = error.map_or(Outcome::AllowedBy(rules.of(index)), Outcome::Failure);
+            batch.add_change(resource, version, of_reply.as_deref().unwrap_or(self.items.change(index)), outcome);
         };
         match self.items.resources() {
             resources if resources.len() == 0 => add(0, self.resource),

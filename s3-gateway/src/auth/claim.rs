@@ -60,6 +60,8 @@ pub(crate) struct Claim {
     pub access_key: String,
     /// The user whose signature of a form was verified.
     pub user: Option<Arc<str>>,
+    /// The key that started that user's session, or empty.
+    pub origin_key: String,
 }
 
 impl Authenticator {

@@ -108,6 +108,23 @@ impl KeyOwner {
     fn secret(&self) -> &Secret {
         self.session.as_ref().map_or(&self.entry.secret, |session| &session.secret)
     }
+
+    /// Fails if a URL or a form may have been signed before the user's latest suspension. Only version 4 has the time
+    /// of its signature. A session has recorded the suspension itself.
+    fn check_presigned(&self, signed_ms: Option<u64>) -> S3Result<()> {
+        let suspended_ms = self.entry.suspended_ms;
+        if self.session.is_some() || suspended_ms == 0 || signed_ms > Some(suspended_ms) {
+            return Ok(());
+        }
+        let message = match signed_ms {
+            Some(_) => "the request was presigned before its user was suspended",
+            None => {
+                "the request may have been presigned before its user was suspended; sign it with AWS4-HMAC-SHA256, or \
+                 with a newer access key"
+            }
+        };
+        Err(S3Error::new(S3Code::AccessDenied, message))
+    }
 }
 
 /// A user whose signature was verified, or the anonymous user for an unsigned request. The fields are private to
@@ -177,9 +194,9 @@ impl VerifiedIdentity {
         self.access_key.as_deref().unwrap_or_default()
     }
 
-    /// Returns the user and the access key, for an audit record.
-    pub fn signer(&self) -> (&str, &str) {
-        (self.user(), self.access_key())
+    /// Returns the user and her keys, for an audit record.
+    pub fn signer(&self) -> crate::audit::Signer<'_> {
+        (self.user(), self.access_key(), self.session().map_or("", |session| session.claims.access_key.as_str()))
     }
 
     /// Returns the user's account, which holds their volume and permissions.
@@ -240,6 +257,15 @@ pub(crate) struct AuthenticatedRequest {
 /// An authenticated caller of the Security Token Service (STS) or the Iceberg catalog, which issue credentials.
 pub(crate) struct StsCaller {
     pub identity: VerifiedIdentity,
+    /// What the caller's credential was verified against.
+    entry: Arc<CacheEntry>,
+}
+
+impl StsCaller {
+    fn new(key_owner: KeyOwner, signed_ms: u64) -> Self {
+        let entry = key_owner.entry.clone();
+        Self { identity: VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(signed_ms)), entry }
+    }
 }
 
 /// The method, URL and headers of a request.
@@ -352,19 +378,23 @@ impl Authenticator {
             return Err(S3Error::new(S3Code::ExpiredToken, "the security token has expired"));
         }
         let entry = if claims.federated_user.is_empty() {
-            let parent = self.secrets.get(&claims.access_key).await?;
-            if !session.key.is_parent_unchanged(claims, &parent.account.user, parent.secret.bytes()) {
+            let parent = self.secrets.get_for_session(&claims.access_key).await?;
+            let (user, secret) = (&parent.account.user, parent.secret.bytes());
+            if !session.key.is_parent_unchanged(claims, user, secret, parent.key_origin_ms) {
                 let message = "the secret key that created the security token has been revoked";
                 return Err(S3Error::new(S3Code::InvalidToken, message));
             }
             parent
         } else {
-            let entry = self.secrets.get_federated(&claims.federated_user, &claims.groups).await?;
-            if claims.issued_ms < entry.removed_ms {
-                return Err(S3Error::new(S3Code::InvalidToken, "the user of the security token was deleted"));
-            }
-            entry
+            self.secrets.get_federated(&claims.federated_user, &claims.groups).await?
         };
+        let ended = |cause| S3Error::new(S3Code::InvalidToken, format!("the session has ended, because {cause}"));
+        if claims.suspension < entry.suspension {
+            return Err(ended("its user was suspended or deleted"));
+        }
+        if claims.is_password_login && claims.password_changed_ms < entry.password_changed_ms {
+            return Err(ended("its user's password was changed"));
+        }
         Ok(KeyOwner { access_key: access_key.into(), entry, session: Some(session) })
     }
 
@@ -383,17 +413,20 @@ impl Authenticator {
             return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials cannot be used to create a session"));
         }
         let access_key = caller.identity.access_key().to_owned();
-        let entry = self.secrets.get(&access_key).await?;
         let claims = SessionClaims { access_key, user: caller.identity.user().to_string(), ..claims };
-        self.sessions.issue(&claims, Some(&entry.secret), rng)
+        let suspension = self.secrets.refresh_for(&claims).await?.suspension;
+        // The session belongs to the secret that the caller has proved, even if the key has another one by now.
+        let claims = SessionClaims { suspension, key_origin_ms: caller.entry.key_origin_ms, ..claims };
+        self.sessions.issue(&claims, Some(&caller.entry.secret), rng)
     }
 
     /// Issues temporary credentials to a federated user, who was authenticated by an external identity provider.
     ///
     /// # Errors
-    /// `AccessDenied` if the name has a provider's prefix, and neither the user nor a group has a policy. 503 if the OM is unavailable.
+    /// `AccessDenied` if the name has a provider's prefix, and neither the user nor a group has a policy. 503 if the
+    /// OM is unavailable.
     pub async fn create_federated_session(&self, claims: &SessionClaims, rng: &dyn Rng) -> S3Result<Credentials> {
-        let entry = self.secrets.get_federated(&claims.federated_user, &claims.groups).await?;
+        let entry = self.secrets.refresh_for(claims).await?;
         if ozone_iam::is_federated_name(&claims.federated_user)
             && entry.account.policies.as_ref().is_none_or(Vec::is_empty)
         {
@@ -401,7 +434,7 @@ impl Authenticator {
                 format!("no policy is attached to user `{}` or to any of their groups", claims.federated_user);
             return Err(S3Error::new(S3Code::AccessDenied, message));
         }
-        self.sessions.issue(claims, None, rng)
+        self.sessions.issue(&SessionClaims { suspension: entry.suspension, ..claims.clone() }, None, rng)
     }
 
     /// Runs `login`, which verifies the password of `user`, unless too many were wrong.
@@ -445,8 +478,7 @@ impl Authenticator {
         let payload = hex::encode(digest::digest(&digest::SHA256, body));
         let verify = || sigv4::verify(&params, head, payload.as_bytes(), &key);
         self.throttled(head.client, &params.access_key, &key_owner, verify).await?;
-        let identity = VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(params.date_ms));
-        Ok(StsCaller { identity })
+        Ok(StsCaller::new(key_owner, params.date_ms))
     }
 
     /// Verifies a request's signature. The body is verified later, as it is read.
@@ -487,6 +519,9 @@ impl Authenticator {
             .signed_chunks
             .then(|| Box::new(ChunkVerifier::new(key, &params.date, &params.scope(), &params.signature)));
         let presigned = params.expires.is_some();
+        if presigned {
+            key_owner.check_presigned(Some(params.date_ms))?;
+        }
         let auth_method = if presigned { AuthMethod::QueryV4 } else { AuthMethod::HeaderV4 };
         Ok(AuthenticatedRequest {
             identity: VerifiedIdentity::new(key_owner, auth_method, Some(params.date_ms)),
@@ -533,6 +568,9 @@ impl Authenticator {
             sigv2::verify(params, head, key_owner.secret().bytes())
         })
         .await?;
+        if auth_method == AuthMethod::QueryV2 {
+            key_owner.check_presigned(None)?;
+        }
         Ok(AuthenticatedRequest {
             identity: VerifiedIdentity::new(key_owner, auth_method, signed_ms),
             hash,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, RETRY_AFTER};
 use http::{HeaderValue, Method, StatusCode};
 use ozone_common::ErrorCode;
-use ozone_common::telemetry::Outcome;
+use ozone_common::telemetry::{Outcome, Paths};
 use ozone_iceberg::{Call, DOCUMENT_MAX, Error, ErrorKind, Result, Route};
 
 pub(crate) use self::budget::{Account, Budget, Reservation};
@@ -50,6 +50,8 @@ struct Exchange<'a, B> {
     id: &'a Arc<str>,
     identity: Option<VerifiedIdentity>,
     op: &'static str,
+    /// The warehouse as `/VOLUME/BUCKET`, once it is known.
+    warehouse: String,
 }
 
 /// Clients log in again after a 401.
@@ -67,7 +69,8 @@ pub(crate) async fn serve<B: Backend>(
     peer: Peer,
     id: &Arc<str>,
 ) -> Response {
-    let mut exchange = Exchange { gateway, head, peer, id, identity: None, op: "IcebergLogin" };
+    let mut exchange =
+        Exchange { gateway, head, peer, id, identity: None, op: "IcebergLogin", warehouse: String::new() };
     let memory = gateway.catalog_memory.account();
     let outcome = match exchange.run(path, body, &memory).await {
         Ok(body) => memory.respond(body, !head.method.is_safe()).await,
@@ -132,6 +135,7 @@ impl<B: Backend> Exchange<'_, B> {
         }
         let route = Route::find(method.as_str(), path)?;
         self.op = route.name;
+        self.warehouse = format!("/{}/{}", caller.user.identity.account().volume, route.warehouse);
         let purges = query.text("purgeRequested")?.map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
         let call = Call {
             parent: query.text("parent")?.unwrap_or_default(),
@@ -160,9 +164,14 @@ impl<B: Backend> Exchange<'_, B> {
         if is_denied || !self.head.method.is_safe() || self.gateway.shared.config.audit_reads {
             let cause = code.zip(error).map(|(code, error)| ozone_common::Error::new(code, error.message.clone()));
             let outcome = cause.as_ref().map_or(Outcome::Success, Outcome::Failure);
-            let claimed = || ("", ClaimedKey::of_request(self.head).id());
+            let claimed = || ("", ClaimedKey::of_request(self.head).id(), "");
             let signer = self.identity.as_ref().map_or_else(claimed, VerifiedIdentity::signer);
-            audit::records(signer, self.op, self.id, self.peer.client).add(&self.head.path, "", outcome);
+            let paths = Paths { bucket: &self.warehouse, ..Paths::default() };
+            audit::records_with_paths(signer, self.op, self.id, self.peer.client, paths).add(
+                &self.head.path,
+                "",
+                outcome,
+            );
         }
     }
 }

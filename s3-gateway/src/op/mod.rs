@@ -189,11 +189,12 @@ impl Request {
         }
     }
 
-    /// Adds the caller's access key to `ctx`, and the groups and the policy of her session. The OM's own checks need
-    /// them in every call.
+    /// Adds the caller's access key to `ctx`, and the origin, groups and policy of her session. The OM's checks and
+    /// records need them in every call.
     fn add_credential(&self, ctx: CallContext) -> CallContext {
         let ctx = ctx.with_access_key(self.identity.access_key());
         let Some(claims) = self.identity.session().map(|session| &session.claims) else { return ctx };
+        let ctx = ctx.with_origin_key(&claims.access_key);
         ctx.with_session(&claims.groups, Some(&*claims.policy).filter(|policy| !policy.is_empty()))
     }
 

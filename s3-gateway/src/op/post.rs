@@ -127,6 +127,7 @@ impl<B: Backend> ObjectService<B> {
             volume: Some(signer.account().volume.clone()),
             access_key: signer.access_key().to_owned(),
             user: Some(signer.user().clone()),
+            origin_key: signer.signer().2.to_owned(),
         };
         let success = SuccessAction::from_form(&form);
         let headers = headers_from_form(&form, &headers)?;

@@ -196,7 +196,7 @@ fn success_response(root: &'static str, result: &'static str, id: &str, fill: im
 
 /// Writes an audit record that links a temporary access key to its user and to the access key that obtained it, if any.
 pub(crate) fn audit_session(
-    signer: (&str, &str),
+    signer: crate::audit::Signer<'_>,
     op: &'static str,
     credentials: &Credentials,
     request_id: &str,
@@ -346,7 +346,7 @@ async fn assume_role_with_web_identity<B>(
     let role = Role { action: ServiceAction::AssumeRoleWithWebIdentity, path: &request.role, peer };
     let Federated { credentials, claims, provider, subject } =
         federate(sts, form.require("WebIdentityToken")?, request.claims.clone(), Some(role)).await?;
-    audit_session((&claims.federated_user, ""), "AssumeRoleWithWebIdentity", &credentials, id, peer.client);
+    audit_session((&claims.federated_user, "", ""), "AssumeRoleWithWebIdentity", &credentials, id, peer.client);
     Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
         write_credentials(out, &credentials, claims.expires_ms);
         write_role(out, &claims.federated_user, &request);

@@ -80,7 +80,8 @@ impl RequestHandler {
             let protocol = if is_console { Protocol::Console } else { Protocol::Native };
             let claimed = request.client.filter(|_| is_console).unwrap_or_default();
             let client = claimed.address.parse().ok().or(call.peer.address);
-            audit_from(&record, Source { real_user, access_key: &claimed.access_key, client, protocol });
+            let (access_key, origin_key) = (&claimed.access_key, &claimed.origin_key);
+            audit_from(&record, Source { real_user, access_key, origin_key, client, protocol });
         }
         ozone_rpc::typed::SCM.check_response(&call.request, outcome?)
     }
@@ -222,7 +223,9 @@ impl RequestHandler {
                 super::settings::change(scm, id, call, &request).await.map(scm_response::Op::StoredSettings).map(encode)
             }
             Op::ListTasks(request) => Ok(encode(scm_response::Op::Tasks(crate::status::tasks::list(scm, &request)))),
-            Op::ListAuditRoles(_) => audit::list_roles(scm).await.map(scm_response::Op::AuditRoles).map(encode),
+            Op::ListAuditRoles(request) => {
+                audit::list_roles(scm, request).await.map(scm_response::Op::AuditRoles).map(encode)
+            }
             Op::QueryAudit(request) => audit::query(scm, request).await.map(scm_response::Op::AuditAnswer).map(encode),
             Op::PollAudit(_) => audit::poll(scm, &call.peer).await.map(scm_response::Op::AuditQueries).map(encode),
             Op::AnswerAudit(request) => {

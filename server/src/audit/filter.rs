@@ -1,15 +1,20 @@
 //! Selects the records that a search asks for.
 
 use memchr::memmem::Finder;
-use ozone_client::proto::scm::v1::{AuditFilter, AuditRecord};
+use ozone_client::proto::scm::v1::AuditFilter;
 use ozone_common::time::{LATEST_MS, Utc};
+use ozone_om::PREFIX_RESTORE;
+use ozone_s3_gateway::decode_url_path;
 
-use super::record::STAMP_LENGTH;
+use super::record::{Parsed, STAMP_LENGTH};
 
 /// The operations that change all paths below their resource, with one record.
 const TREE_OPERATIONS: [&str; 3] = ["DELETE_PATH", "RENAME_KEY", "START_RESTORE"];
 /// The batches whose record names only the bucket, if the batch was refused unread or release 0.3.0 served it.
 const BATCH_OPERATIONS: [&str; 2] = ["DELETE_KEYS", "DeleteObjects"];
+const S3_GATEWAY: &str = "s3g";
+/// The OM's record of a backup's restore or a rollback, which can change any path.
+const LOSE_CHANGES: &str = "LOSE_CHANGES";
 
 /// A filter that is prepared for many lines.
 pub(super) struct Matcher<'a> {
@@ -30,7 +35,12 @@ impl<'a> Matcher<'a> {
                 for_paths.extend([format!("{bucket} "), format!("{bucket}\"")]);
                 for_paths.extend(TREE_OPERATIONS.map(str::to_owned));
             }
+            // The path of a URL can be encoded in any way.
+            for_paths.push(S3_GATEWAY.to_owned());
+            for_paths.push(LOSE_CHANGES.to_owned());
         }
+        for_paths.sort_unstable();
+        for_paths.dedup();
         let plain = |text: &String| vec![plain_part(text).to_owned()];
         let lists = [plain(&filter.user), plain(&filter.access_key), for_paths];
         let lists = lists.into_iter().filter(|texts| !texts.is_empty() && !texts.iter().any(String::is_empty));
@@ -45,26 +55,44 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns whether a record matches, apart from its time.
-    pub fn matches(&self, record: &AuditRecord) -> bool {
+    pub fn matches(&self, Parsed { record, is_of_0_3 }: &Parsed) -> bool {
         let AuditFilter { paths, user, access_key, operations, .. } = self.filter;
         let field = |name| record.fields.iter().find(|field| field.name == name).map_or("", |field| &field.value);
         let op = field("op");
+        // Release 0.3.0 did not record whether a restore's path was a prefix.
+        let is_prefix = op == "START_RESTORE" && (*is_of_0_3 || field("change") == PREFIX_RESTORE);
         let concerns = |wanted: &String| {
             let is_related = |path: &str| {
                 let is_batch = BATCH_OPERATIONS.contains(&op) && split_bucket(path).1.is_empty();
-                contains(wanted, path) || (is_batch || TREE_OPERATIONS.contains(&op)) && contains(path, wanted)
+                contains(wanted, path)
+                    || (is_batch || TREE_OPERATIONS.contains(&op)) && contains(path, wanted)
+                    || is_prefix && !split_bucket(path).1.is_empty() && wanted.starts_with(path)
             };
             let behind_link = |path| [field("bucket"), split_bucket(path).1].concat();
             let is_linked = !field("bucket").is_empty();
             let mut changed = [field("resource"), field("to")].into_iter().filter(|path| path.starts_with('/'));
             changed.any(|path| is_related(path) || is_linked && is_related(&behind_link(path)))
                 || contains(wanted, field("from"))
+                || *is_of_0_3
+                    && field("role") == S3_GATEWAY
+                    && meanings(field("resource"), wanted).any(|it| is_related(&it))
         };
         (user.is_empty() || [field("user"), field("real_user")].contains(&user.as_str()))
-            && (access_key.is_empty() || field("access_key") == access_key)
+            && (access_key.is_empty() || [field("access_key"), field("origin_key")].contains(&access_key.as_str()))
             && (operations.is_empty() || operations.iter().any(|text| simplify(op).contains(&simplify(text))))
-            && (paths.is_empty() || paths.iter().any(concerns))
+            && (paths.is_empty() || op == LOSE_CHANGES || paths.iter().any(concerns))
     }
+}
+
+/// Returns the paths near `wanted` for which the path of a URL can stand. The URL does not name its volume, and may
+/// have had its bucket in the host name. That counts only if `wanted` has a key, as every URL would match a bucket.
+fn meanings(url_path: &str, wanted: &str) -> impl Iterator<Item = String> + use<> {
+    let decoded = decode_url_path(url_path.trim_end_matches('/'));
+    let (bucket, key) = split_bucket(wanted);
+    let volume = bucket.split('/').nth(1).unwrap_or_default();
+    let meanings = [Some(format!("/{volume}{decoded}")), (!key.is_empty()).then(|| format!("{bucket}{decoded}"))];
+    let is_path = url_path.starts_with('/');
+    meanings.into_iter().flatten().filter(move |_| is_path)
 }
 
 /// Removes the differences between the OM's `DELETE_KEY` and the style of S3's `DeleteObject`.

@@ -45,7 +45,7 @@ fn any_value_is_parsed_back_from_both_formats() {
     let text = line(5, &format!("user=\"{}\" op=\"-\"", value.escape_debug()));
     let fields = [("role", "om"), ("user", &value), ("op", "-"), ("result", "SUCCESS"), ("version", "")];
     for line in [text, json::line(tracing::Level::INFO, "audit", "", &fields)] {
-        let found = record::parse(line.as_bytes()).unwrap().fields;
+        let found = record::parse(line.as_bytes()).unwrap().record.fields;
         assert_eq!(Vec::from_iter(found.iter().map(|field| (&*field.name, &*field.value))), fields[..4]);
         assert_eq!(record::parse(&line.as_bytes()[..line.len() / 2]), None);
     }
@@ -65,12 +65,17 @@ fn a_path_finds_what_has_changed_it() {
         (true, "op=COMMIT_KEY resource=/v/c/x from=\"/v/b/d/a b\""),
         (true, "op=DELETE_KEY resource=\"/w/link/d/a b\" bucket=/v/b"),
         (true, "op=DELETE_PATH resource=/w/link/d bucket=/v/b"),
+        (true, "op=START_RESTORE resource=/v/b/d/a access_key=- change=\"restore by prefix\""),
+        (true, "op=START_RESTORE resource=/w/link/d/a bucket=/v/b access_key=- change=\"restore by prefix\""),
+        (true, "op=START_RESTORE resource=/v/b/d/a"),
+        (false, "op=START_RESTORE resource=/v/b/d/a access_key=-"),
         (false, "op=DELETE_KEYS resource=/v/b/d"),
         (false, "op=DELETE_KEY resource=\"/v/b/d/a bc\""),
         (false, "op=DELETE_PATH resource=/v/b/d/a"),
         (false, "op=DELETE_PATH resource=/v/bb/d"),
         (false, "op=START_RESTORE resource=-"),
         (false, "op=PUT_SETTING resource=/v/b"),
+        (true, "op=LOSE_CHANGES resource=/"),
     ];
     lines.iter().zip(1..).for_each(|((_, fields), ms)| append(&log, &line(ms, fields)));
     append(&log, "{\"repoType\":1,\"resource\":\"/v/b/d/a b\"}\n");
@@ -80,6 +85,29 @@ fn a_path_finds_what_has_changed_it() {
     assert_eq!((page.is_end, page.gaps), (true, Vec::new()));
     let filter = AuditFilter { since_ms: 2, until_ms: Some(9), operations: vec!["DeleteKey".into()], ..filter };
     assert_eq!(read(&log, &filter, None, 0).0, [7, 9]);
+}
+
+#[test]
+fn a_path_finds_the_urls_that_release_0_3_recorded() {
+    let (_directory, log) = new_log();
+    let records = [
+        "op=GetObject resource=/b/d%2Fa%20b",
+        "op=GetObject resource=/d/a%20b",
+        "op=DeleteObjects resource=/b",
+        "op=GetObject resource=/b/other",
+        "op=GetObject resource=/c/d/a%20b",
+        "op=GetObject resource=/b/d/a%20b access_key=-",
+    ];
+    for (fields, ms) in records.iter().zip(1..) {
+        append(&log, &line(ms, fields).replace("role=om", "role=s3g"));
+    }
+    append(&log, &line(7, "op=LOOKUP_KEY resource=/b/d/a%20b"));
+    for (path, expected) in [("/v/b/d/a b", vec![1, 2, 3]), ("/v/b", vec![1, 3, 4])] {
+        assert_eq!(
+            read(&log, &AuditFilter { paths: vec![path.into()], ..AuditFilter::default() }, None, 0).0,
+            expected
+        );
+    }
 }
 
 #[test]

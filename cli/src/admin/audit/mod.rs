@@ -1,5 +1,6 @@
 //! `ozone admin audit`: searches the audit logs of all hosts.
 
+mod links;
 mod logs;
 mod merge;
 
@@ -12,26 +13,20 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use ozone_client::proto::om::v1::InfoBucket;
 use ozone_client::proto::scm::v1::{AuditField, AuditFilter, AuditRecord};
-use ozone_common::ErrorCode;
 use ozone_common::env::Env;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::telemetry::{json, print_stderr};
 
 use self::logs::Search;
 use crate::address::Address;
-use crate::connect::{ClusterArgs, Connection, Manager};
+use crate::connect::{ClusterArgs, Manager};
 use crate::exit::{self, Usage};
 use crate::past_time::PastTime;
 use crate::render::{self, Output};
 
 /// The pause between two reads of the logs that `--follow` makes.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the OM may take to tell whether a bucket is a link.
-const LINK_TIMEOUT: Duration = Duration::from_secs(10);
-/// LIMIT: maximum length of a chain of links, as in the OM.
-const LINKS_MAX: usize = 16;
 
 /// The arguments of `ozone admin audit`.
 #[derive(Args, Debug)]
@@ -43,7 +38,8 @@ pub struct Audit {
     /// Show the requests of this user, including those that she made as another
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
-    /// Show the requests that were made with the access key of this ID
+    /// Show the requests that were made with the access key of this ID, or with its sessions and tokens. Allowed reads
+    /// have records only with `om.audit_reads` or `s3.audit_reads`
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
     /// Show the operations whose names contain one of these texts, such as `delete,rename`
@@ -74,15 +70,17 @@ impl Audit {
         let starts_now = self.follow && since_ms.is_none();
         let since_ms = if starts_now { Env::system().clock.now_ms() } else { since_ms.unwrap_or(0) };
         let address = self.path.unwrap_or_default();
+        if self.key.is_some() && self.op.is_empty() && !output.json {
+            print_stderr(format_args!("note: allowed reads have records only with om.audit_reads or s3.audit_reads"));
+        }
         cluster.run(Manager::Scm, None, async |connection| {
             let (user, access_key) = (self.user.unwrap_or_default(), self.key.unwrap_or_default());
             let filter = AuditFilter { paths: Vec::new(), user, access_key, since_ms, until_ms, operations: self.op };
             let mut search = Search::new(&connection, filter);
             search.find_logs(starts_now).await?;
-            if let Err(error) = add_paths(&connection, address, &mut search.filter.paths).await {
-                search.problems.insert(format!("failed to check whether the bucket is a link: {error:#}"));
+            if let Err(error) = links::add_paths(&connection, &address, &mut search.filter.paths).await {
+                search.problems.insert(format!("failed to find the links of the bucket: {error:#}"));
             }
-            search.find_removed_hosts().await?;
             let mut out = BufWriter::new(io::stdout());
             let mut reported = BTreeSet::new();
             loop {
@@ -100,30 +98,6 @@ impl Audit {
             }
         })
     }
-}
-
-/// Adds an address to `paths`. If its bucket is a link, also adds the address in each bucket behind it.
-async fn add_paths(connection: &Connection, address: Address, paths: &mut Vec<String>) -> Result<()> {
-    let Some(volume) = &address.volume else { return Ok(()) };
-    let Some(bucket) = &address.bucket else {
-        paths.push(format!("/{volume}"));
-        return Ok(());
-    };
-    let key = address.key.as_ref().map(|key| format!("/{}", String::from_utf8_lossy(key.as_bytes())));
-    let mut next = Some(ozone_client::proto::om::v1::BucketAddress {
-        volume: volume.as_str().to_owned(),
-        bucket: bucket.as_str().to_owned(),
-    });
-    while let Some(bucket) = next.take().filter(|_| paths.len() <= LINKS_MAX) {
-        paths.push(format!("/{}/{}{}", bucket.volume, bucket.bucket, key.as_deref().unwrap_or_default()));
-        let context = connection.context().renewed(LINK_TIMEOUT.min(connection.timeout()));
-        match connection.client.info_bucket(&context, InfoBucket { address: Some(bucket) }).await {
-            Ok(info) => next = info.source,
-            Err(error) if matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
 }
 
 /// Returns the line of a record: its fields as in the audit file, or one JSON object.

@@ -16,7 +16,7 @@ use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
 use crate::{Error, ErrorCode};
 
-/// LIMIT: bytes of an error's message in a record. Each record of a refused batch repeats it.
+/// LIMIT: bytes of an error's message in a record, and of a change. Each record of a refused batch repeats the message.
 const REASON_MAX: usize = 4096;
 /// The number of bytes from which a batch passes its lines to the file's writer.
 const CHUNK_SIZE: usize = 64 << 10;
@@ -107,6 +107,8 @@ pub struct Source<'a> {
     pub real_user: &'a str,
     /// The ID of the access key that the client presented, or an empty string. It is verified only if there is a user.
     pub access_key: &'a str,
+    /// The ID of the permanent key with which a temporary `access_key` was obtained, or an empty string.
+    pub origin_key: &'a str,
     /// The client's address.
     pub client: Option<IpAddr>,
     /// The protocol that the client used.
@@ -176,6 +178,9 @@ impl<'a> AuditBatch<'a> {
     /// Starts the records of a request, which all have the present time.
     pub fn new(mut request: Audited<'a>) -> Self {
         request.source.client = request.source.client.map(|address| address.to_canonical());
+        if request.source.origin_key == request.source.access_key {
+            request.source.origin_key = "";
+        }
         let lines = |text| {
             let format = if json::is_enabled() { Format::Json } else { text };
             Lines::new(&request, format, format.start_line())
@@ -188,18 +193,28 @@ impl<'a> AuditBatch<'a> {
 
     /// Adds the record of one item. `version` is the ID of an object's version, or empty.
     pub fn add(&mut self, resource: &dyn fmt::Display, version: &str, outcome: Outcome<'_>) {
+        self.add_change(resource, version, "", outcome);
+    }
+
+    /// Like [`Self::add`], for an operation whose name does not tell what it does to the resource. `change` does.
+    pub fn add_change(&mut self, resource: &dyn fmt::Display, version: &str, change: &str, outcome: Outcome<'_>) {
+        let change = &change[..change.floor_char_boundary(REASON_MAX)];
         if self.has_events {
             let Audited { role, who, op, request_id, source, paths } = self.request;
             let (result, reason) = outcome.result();
-            let [from, to, bucket] = [paths.from, paths.to, paths.bucket].map(|it| (!it.is_empty()).then_some(it));
+            let optional = [source.origin_key, paths.from, paths.to, paths.bucket, change];
+            let [origin_key, from, to, bucket, change] = optional.map(|it| (!it.is_empty()).then_some(it));
             tracing::info!(
                 target: "audit",
                 role, user = who, op, resource = %Escaped(resource), result, reason, request_id, version,
                 access_key = source.access_key, real_user = source.real_user, protocol = source.protocol.name(),
-                decision = outcome.decision(), client = source.client.map(tracing::field::display), from, to, bucket
+                decision = outcome.decision(), client = source.client.map(tracing::field::display),
+                origin_key, from, to, bucket, change
             );
         }
-        self.for_file.iter_mut().chain(&mut self.for_log).for_each(|lines| lines.add(resource, version, outcome));
+        for lines in self.for_file.iter_mut().chain(&mut self.for_log) {
+            lines.add(resource, version, change, outcome);
+        }
         self.write(CHUNK_SIZE);
     }
 
@@ -294,7 +309,7 @@ impl Format {
 /// The lines of one request. The fields that they share are formatted once.
 struct Lines {
     format: Format,
-    /// The start of a line up to `op`, the field `request_id`, those from `access_key` to `protocol`, and the end.
+    /// The start of a line up to `op`, the field `request_id`, those from `access_key` to `protocol`, and the rest.
     shared: [String; 4],
     resource: String,
     text: String,
@@ -303,7 +318,7 @@ struct Lines {
 impl Lines {
     fn new(request: &Audited<'_>, format: Format, start: String) -> Self {
         let Audited { role, who, op, request_id, source, paths } = *request;
-        let Source { real_user, access_key, client, protocol } = source;
+        let Source { real_user, access_key, origin_key, client, protocol } = source;
         let extend = |mut text: String, fields: &[(&str, &str)]| {
             text.reserve(96);
             fields.iter().for_each(|(name, value)| format.push(&mut text, name, value));
@@ -313,9 +328,10 @@ impl Lines {
             (None, Format::Json | Format::Log) => String::new(),
             _ => extend(String::new(), &[("client", &client.map(|client| client.to_string()).unwrap_or_default())]),
         };
-        for (name, path) in [("from", paths.from), ("to", paths.to), ("bucket", paths.bucket)] {
-            if !path.is_empty() {
-                format.push(&mut end, name, path);
+        let Paths { from, to, bucket } = paths;
+        for (name, value) in [("origin_key", origin_key), ("from", from), ("to", to), ("bucket", bucket)] {
+            if !value.is_empty() {
+                format.push(&mut end, name, value);
             }
         }
         let source = [("access_key", access_key), ("real_user", real_user), ("protocol", protocol.name())];
@@ -323,12 +339,12 @@ impl Lines {
             extend(start, &[("role", role), ("user", who), ("op", op)]),
             extend(String::new(), &[("request_id", request_id)]),
             extend(String::new(), &source),
-            end + if format == Format::Json { json::LINE_END } else { "\n" },
+            end,
         ];
         Self { format, shared, resource: String::with_capacity(128), text: String::with_capacity(512) }
     }
 
-    fn add(&mut self, resource: &dyn fmt::Display, version: &str, outcome: Outcome<'_>) {
+    fn add(&mut self, resource: &dyn fmt::Display, version: &str, change: &str, outcome: Outcome<'_>) {
         let Self { format, shared: [start, request_id, source, end], resource: name, text } = self;
         let (result, reason) = outcome.result();
         name.clear();
@@ -344,6 +360,10 @@ impl Lines {
         text.push_str(source);
         format.push(text, "decision", outcome.decision());
         text.push_str(end);
+        if !change.is_empty() {
+            format.push(text, "change", change);
+        }
+        text.push_str(if *format == Format::Json { json::LINE_END } else { "\n" });
     }
 }
 
@@ -369,6 +389,7 @@ mod tests {
     const PROXY: Source<'_> = Source {
         real_user: "hive x",
         access_key: "AK1",
+        origin_key: "",
         client: Some(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1))),
         protocol: Protocol::WebHdfs,
     };
@@ -386,7 +407,7 @@ mod tests {
         ] {
             let request = Audited { role, who, op, request_id, source, paths: Paths::default() };
             let mut lines = Lines::new(&request, Format::Text, "TIME".into());
-            lines.add(resource, version, outcome);
+            lines.add(resource, version, "", outcome);
             assert_eq!(lines.text, format!("TIME {expected} {tail}\n"));
         }
     }
@@ -397,8 +418,8 @@ mod tests {
         let request = Audited { role: "om", who: "alice", op: "DELETE_KEYS", request_id: "4f1c", source: PROXY, paths };
         let mut lines = Lines::new(&request, Format::Json, Format::Json.start_line());
         let error = Error::new(ErrorCode::PermissionDenied, format!("x{}", "é".repeat(REASON_MAX)));
-        lines.add(&"/v/b/{", "v1", Outcome::Success);
-        lines.add(&"/v/b/\"\n", "", Outcome::Failure(&error));
+        lines.add(&"/v/b/{", "v1", "", Outcome::Success);
+        lines.add(&"/v/b/\"\n", "", "", Outcome::Failure(&error));
         let reason = &error.message[..REASON_MAX - 1];
         let items = [("/v/b/{", "SUCCESS", "", "v1", "allow"), ("/v/b/\"\n", "PERMISSION_DENIED", reason, "", "deny")];
         assert_eq!(lines.text.lines().count(), items.len());
@@ -429,7 +450,7 @@ mod tests {
         let (source, paths) = (PROXY, Paths::default());
         let request = Audited { role: "om", who: "o'\"\n", op: "DELETE_KEYS", request_id: "", source, paths };
         let mut lines = Lines::new(&request, Format::Log, Format::Log.start_line());
-        lines.add(&"/v/b/a b\n", "v1", Outcome::Success);
+        lines.add(&"/v/b/a b\n", "v1", "", Outcome::Success);
         let expected = concat!(
             r#"  INFO audit: role="om" user="o'\"\n" op="DELETE_KEYS" resource=/v/b/a b\n result="SUCCESS" reason="" "#,
             r#"request_id="" version="v1" access_key="AK1" real_user="hive x" protocol="webhdfs" decision="allow" "#,

@@ -5,9 +5,10 @@ use std::fmt;
 use bytes::Bytes;
 use ozone_proto::om::v1::{self as om, apply_mirror::Step, om_request::Op};
 
+use super::change::{self, PREFIX_RESTORE};
 use crate::prepare::convert;
 
-/// The items of a batch, or the version that a request for one key names.
+/// The items of a batch, or the version or change that a request for one resource names.
 #[derive(Default)]
 pub struct Items {
     /// The text before each name, such as `/VOLUME/BUCKET/`.
@@ -16,6 +17,8 @@ pub struct Items {
     names: Vec<Bytes>,
     /// The requested version of each name, or of the request's one resource. It may be shorter than `names`.
     versions: Vec<String>,
+    /// Likewise, the requested changes.
+    changes: Vec<String>,
 }
 
 impl Items {
@@ -40,11 +43,13 @@ impl Items {
                 Self::keys(bucket, [target].into_iter().chain(sources.iter().map(|source| &source.path)))
             }
             Op::StartRestore(request) | Op::PlanRestore(om::PlanRestore { restore: Some(request), .. }) => {
-                let targets = request.paths.iter().map(om::RestorePath::target);
-                Self::keys(&request.bucket, targets.filter(|target| !target.is_empty()))
+                let paths = request.paths.iter().filter(|path| !path.target().is_empty());
+                let changes = paths.clone().map(|path| if path.is_prefix { PREFIX_RESTORE } else { "" });
+                let targets = Self::keys(&request.bucket, paths.map(om::RestorePath::target));
+                Self { changes: changes.map(str::to_owned).collect(), ..targets }
             }
             Op::ApplyMirror(request) => Self::mirrored(request),
-            _ => return Self::default(),
+            _ => return Self { changes: Vec::from_iter(change::requested(op)), ..Self::default() },
         };
         if super::check_bounds(op).is_ok() { items } else { Self::default() }
     }
@@ -52,7 +57,7 @@ impl Items {
     fn keys<'a>(bucket: &Option<om::BucketAddress>, keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
         let Ok(address) = convert::address(bucket.clone()) else { return Self::default() };
         let prefix = format!("/{}/{}/", address.volume, address.bucket);
-        Self { prefix, names: keys.into_iter().cloned().collect(), versions: Vec::new() }
+        Self { prefix, names: keys.into_iter().cloned().collect(), ..Self::default() }
     }
 
     fn mirrored(om::ApplyMirror { bucket, step, .. }: &om::ApplyMirror) -> Self {
@@ -61,7 +66,7 @@ impl Items {
             Some(Step::File(entry) | Step::Upload(entry) | Step::Join(entry)) => Self::keys(bucket, [&entry.path]),
             Some(Step::Cluster(step)) => {
                 let names = step.definitions.iter().map(|definition| definition.name.clone().into()).collect();
-                Self { prefix: "definition ".to_owned(), names, versions: Vec::new() }
+                Self { prefix: "definition ".to_owned(), names, ..Self::default() }
             }
             _ => Self::default(),
         }
@@ -77,6 +82,11 @@ impl Items {
     /// Returns the version that the request names for the item at `index`, or an empty string.
     pub fn version(&self, index: usize) -> &str {
         self.versions.get(index).map_or("", String::as_str)
+    }
+
+    /// Returns what the request does to the item at `index`, or an empty string if its operation tells that.
+    pub fn change(&self, index: usize) -> &str {
+        self.changes.get(index).map_or("", String::as_str)
     }
 }
 

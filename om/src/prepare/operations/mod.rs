@@ -7,6 +7,7 @@ use ozone_common::Error;
 use ozone_proto::consensus::v1::{checkpoint_command, group_command};
 use ozone_proto::om::v1::{self as om, authorize, om_request::Op};
 
+pub use self::change::{PREFIX_RESTORE, of_secret};
 pub use self::items::Items;
 pub use self::resource::Resource;
 use super::access::Required;
@@ -86,6 +87,7 @@ macro_rules! declare {
 }
 
 mod buckets;
+mod change;
 mod cluster;
 mod files;
 mod items;
