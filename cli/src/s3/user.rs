@@ -29,15 +29,16 @@ pub enum Command {
     },
     /// Refuse all of a user's credentials and logins, also in tenants, until the user is resumed
     ///
-    /// An admin's certificate keeps its powers until `ozone admin cert revoke`.
+    /// The user's sessions, tokens and presigned URLs end for good. An admin's certificate keeps its powers until
+    /// `ozone admin cert revoke`.
     Suspend {
         /// Name of the user
         user: String,
     },
     /// End a user's suspension, or confirm that a refused name stands for the same person
     ///
-    /// A name is refused if it was deleted, if a tenant's user has it, or if it now belongs to another entry of the
-    /// LDAP directory. Whoever has the name then gets all that it has.
+    /// A name is refused if it was deleted, if a tenant's user has it, or if it now belongs to a new or renamed entry
+    /// of the LDAP directory. Whoever has the name then gets all that it has.
     Resume {
         /// Name of the user
         #[arg(required_unless_present = "new_entries")]
@@ -198,7 +199,7 @@ fn info(cluster: &ClusterArgs, output: Output, name: &str) -> Result<()> {
 const fn state(user: &om::UserInfo) -> &'static str {
     match (user.is_suspended, user.admin) {
         (true, _) => "suspended",
-        _ if user.is_replaced => "refused, because the name belongs to a new entry of the directory",
+        _ if user.is_replaced => "refused, because the name belongs to a new or renamed entry of the directory",
         (false, true) => "admin",
         (false, false) => "active",
     }

@@ -10,7 +10,7 @@ from harness import s3
 from harness.program import assert_failed, output
 from harness.wait import wait_for
 from suites.directory.clients import S3, Console, Refused, sts_login
-from suites.directory.ldap_servers import PASSWORD, PEOPLE
+from suites.directory.ldap_servers import PASSWORD, PEOPLE, lines
 from suites.directory.revocation_test import expect_within_cache_time, log_in_everywhere, readers
 from suites.directory.testbed import CACHE_TIME, can_read, secure_cluster
 
@@ -36,6 +36,7 @@ def test_a_new_entry_gets_nothing_until_an_admin_resumes_the_name(testbed, ldap,
     assert_failed(testbed.shell(member).attempt("whoami"), REPLACED)
     assert_failed(testbed.attempt("s3", "accesskey", "create", "-u", user), f"the bucket `/s3v/of-{user}`")
     assert f"/s3v/of-{user}" in testbed.ozone("s3", "user", "info", user)
+    assert "refused, because" in testbed.ozone("s3", "user", "list", f"--prefix={user}")
 
     # The end of a suspension says nothing about the entry.
     testbed.ozone("s3", "user", "suspend", user)
@@ -70,6 +71,60 @@ def test_a_moved_and_renamed_entry_is_the_same_user(testbed, ldap, user):
     time.sleep(CACHE_TIME)
     assert can_read(client, "lake", "open/a")
     sts_login(testbed.cluster, user, PASSWORD)
+
+
+def rename(ldap, old, new):
+    if ldap.user_attribute != "uid":
+        ldap.modify(ldap.user_dn(old), "replace", ldap.user_attribute, new)
+    output(ldap.client("ldapmodrdn", "-r", ldap.user_dn(old), ldap.user_dn(new).partition(",")[0]))
+
+
+def test_a_new_name_is_refused_until_an_admin_resumes_it(testbed, ldap, user):
+    sts_login(testbed.cluster, user, PASSWORD)
+    for old, new in ((user, f"{user}-b"), (f"{user}-b", user)):
+        rename(ldap, old, new)
+        with pytest.raises(Refused, match=f"had the name `{old}`"):
+            sts_login(testbed.cluster, new, PASSWORD)
+        assert_failed(testbed.attempt("s3", "accesskey", "create", "-u", new), f"had the name `{old}`")
+        testbed.ozone("s3", "user", "resume", new)
+        sts_login(testbed.cluster, new, PASSWORD)
+
+    testbed.ozone("s3", "user", "delete", user, "--yes")
+    rename(ldap, user, f"{user}-c")
+    with pytest.raises(Refused, match="had the name"):
+        sts_login(testbed.cluster, f"{user}-c", PASSWORD)
+
+
+def test_a_newcomer_who_has_met_an_old_name_can_take_another(testbed, ldap, user):
+    sts_login(testbed.cluster, user, PASSWORD)
+    replace(ldap, user)
+    with pytest.raises(Refused, match=REPLACED):
+        sts_login(testbed.cluster, user, PASSWORD)
+    rename(ldap, user, f"{user}-b")
+    sts_login(testbed.cluster, f"{user}-b", PASSWORD)
+
+
+def test_all_entries_are_recorded_despite_the_size_limit(slapd, directory, cleanup):
+    """Anybody may give a file or an ACL entry to a user who makes no request."""
+    users = ["u", "U1", "\u00e9mile", *(f"u{number:04}" for number in range(1200)), "zoe"]
+
+    def add_all():
+        entries = [{"dn": slapd.user_dn(it), "objectClass": "account", "uid": it} for it in users]
+        output(slapd.client("ldapadd", stdin="\n".join(map(lines, entries))))
+
+    add_all()
+    settings = [*slapd.settings(), f"om.local_users={[getpass.getuser()]}"]
+    testbed = cleanup.enter_context(secure_cluster(directory, settings))
+
+    def has_listed():
+        tasks = json.loads(testbed.ozone("admin", "task", "list", "--role=om", "--json"))["tasks"]
+        return any(it["steps"] > 0 for it in tasks if it["name"] == "LDAP entries")
+
+    wait_for("the users are listed", has_listed)
+    output(slapd.client("ldapdelete", *map(slapd.user_dn, users)))
+    add_all()
+    question = testbed.attempt("s3", "user", "resume", "--new-entries").stderr
+    assert ", ".join(sorted(users)) in question
 
 
 def test_one_command_confirms_a_migrated_directory(slapd, directory, cleanup):

@@ -16,9 +16,22 @@ const DAY_MS: i64 = 86_400_000;
 /// The values of `pwdAccountLockedTime` with which an admin locks an account for good: the start of the year 0, and the
 /// Unix epoch, which OpenLDAP treats alike.
 const LOCKED_FOR_GOOD_MS: [i64; 2] = [-719_528 * DAY_MS, 0];
-/// The attributes with an entry's stable ID, besides Active Directory's `objectGUID`. A later version of 389 Directory
-/// Server adds the last one to existing entries, so the order matters.
-const ID_ATTRIBUTES: [&str; 3] = ["ipaUniqueID", "nsUniqueId", "entryUUID"];
+/// The attribute with an entry's stable ID in Active Directory.
+pub(crate) const GUID: &str = "objectGUID";
+/// Those of other servers. A later version of 389 Directory Server adds the last one to existing entries, so the order
+/// matters.
+pub(crate) const ID_ATTRIBUTES: [&str; 3] = ["ipaUniqueID", "nsUniqueId", "entryUUID"];
+
+/// The time from which Active Directory refuses a password, which is 0 if the password must be changed first. The
+/// server computes it from the policy that applies (MS-ADTS, section 3.1.1.4.5.33).
+const PASSWORD_EXPIRY: &str = "msDS-UserPasswordExpiryTimeComputed";
+/// The obstacle of an expired password.
+pub(crate) const PASSWORD_EXPIRED: &str = "unusable until its expired password is changed";
+
+/// Converts a time of Active Directory to milliseconds since the Unix epoch.
+const fn of_ticks(ticks: i64) -> i64 {
+    ticks / 10_000 - WINDOWS_EPOCH_MS
+}
 
 /// An entry, whose attributes are found in any letter case.
 pub(crate) struct Entry {
@@ -41,21 +54,30 @@ impl Entry {
         "entryUUID",
         "gidNumber",
         "ipaUniqueID",
+        "krbLastPwdChange",
+        "krbPasswordExpiration",
         "krbPrincipalExpiration",
+        "krbPrincipalName",
+        "krbPwdPolicyReference",
+        PASSWORD_EXPIRY,
         "nsAccountLock",
         "nsUniqueId",
-        "objectGUID",
+        GUID,
         "objectSid",
+        "passwordExpirationTime",
+        "passwordGraceUserTime",
         "primaryGroupID",
         "pwdAccountLockedTime",
         "pwdChangedTime",
         "pwdEndTime",
         "pwdFailureTime",
         "pwdGraceUseTime",
+        "pwdLastSet",
         "pwdLastSuccess",
         "pwdPolicySubentry",
         "pwdReset",
         "pwdStartTime",
+        "pwdUpdateTime",
         "shadowExpire",
         "userAccountControl",
     ];
@@ -85,7 +107,7 @@ impl Entry {
         self.parse(attribute, "time", time::parse_ms)
     }
 
-    fn time_ms(&self, attribute: &str) -> Result<Option<i64>, Error> {
+    pub fn time_ms(&self, attribute: &str) -> Result<Option<i64>, Error> {
         Ok(self.times_ms(attribute)?.first().copied())
     }
 
@@ -99,7 +121,7 @@ impl Entry {
     pub fn id(&self) -> String {
         // The first three fields of a GUID are little-endian (MS-DTYP, section 2.3.4.2).
         const GUID_FIELDS: [&[usize]; 5] = [&[3, 2, 1, 0], &[5, 4], &[7, 6], &[8, 9], &[10, 11, 12, 13, 14, 15]];
-        if let Some(guid) = self.values("objectGUID").first().filter(|guid| guid.len() == 16) {
+        if let Some(guid) = self.values(GUID).first().filter(|guid| guid.len() == 16) {
             let hex = |field: &[usize]| String::from_iter(field.iter().map(|index| format!("{:02x}", guid[*index])));
             return GUID_FIELDS.map(hex).join("-");
         }
@@ -120,6 +142,15 @@ impl Entry {
         Ok(names.pop().filter(|_| names.is_empty()))
     }
 
+    /// Returns when the password was last set, or 0 if the server does not show that.
+    pub fn password_changed_ms(&self) -> Result<u64, Error> {
+        let mut latest = self.number("pwdLastSet")?.map(of_ticks);
+        for attribute in ["pwdChangedTime", "pwdUpdateTime", "krbLastPwdChange"] {
+            latest = latest.max(self.time_ms(attribute)?);
+        }
+        Ok(latest.unwrap_or(0).max(0).cast_unsigned())
+    }
+
     pub fn is_of_active_directory(&self) -> bool {
         !self.values("objectSid").is_empty()
     }
@@ -131,8 +162,8 @@ impl Entry {
 
     /// Returns the reason that the account must not be used at `now_ms`, whatever its password policy says.
     pub fn obstacle(&self, now_ms: u64) -> Result<Option<&'static str>, Error> {
-        // Every account of Active Directory has both attributes, but a global catalog omits the second.
-        for attribute in ["userAccountControl", "accountExpires"] {
+        // Every account of Active Directory has these attributes, but a global catalog omits the second.
+        for attribute in ["userAccountControl", "accountExpires", PASSWORD_EXPIRY] {
             if self.is_of_active_directory() && self.values(attribute).is_empty() {
                 return Err(self.lacks(attribute));
             }
@@ -143,7 +174,7 @@ impl Entry {
         let has_passed = |ms: i64| i128::from(ms) <= i128::from(now_ms);
         // Only `pwdEndTime` has no value that stands for "never".
         let ends_ms = [
-            self.number("accountExpires")?.filter(|ticks| *ticks > 0).map(|ticks| ticks / 10_000 - WINDOWS_EPOCH_MS),
+            self.number("accountExpires")?.filter(|ticks| *ticks > 0).map(of_ticks),
             self.number("shadowExpire")?.filter(|days| *days > 0).map(|days| days.saturating_mul(DAY_MS)),
             self.time_ms("krbPrincipalExpiration")?.filter(|ms| *ms != 0),
             self.time_ms("pwdEndTime")?,
@@ -152,6 +183,7 @@ impl Entry {
             (is_disabled, "disabled"),
             (ends_ms.into_iter().flatten().any(has_passed), "expired"),
             (!self.time_ms("pwdStartTime")?.is_none_or(has_passed), "not valid yet"),
+            (self.number(PASSWORD_EXPIRY)?.map(of_ticks).is_some_and(has_passed), PASSWORD_EXPIRED),
         ];
         Ok(states.into_iter().find_map(|(applies, state)| applies.then_some(state)))
     }
@@ -187,6 +219,10 @@ mod tests {
             ("accountExpires", "9223372036854775807", None),
             ("accountExpires", "134432352000010000", None),
             ("accountExpires", "134432352000000000", Some("expired")),
+            (PASSWORD_EXPIRY, "9223372036854775807", None),
+            (PASSWORD_EXPIRY, "134432352000010000", None),
+            (PASSWORD_EXPIRY, "134432352000000000", Some(PASSWORD_EXPIRED)),
+            (PASSWORD_EXPIRY, "0", Some(PASSWORD_EXPIRED)),
             ("nsAccountLock", "TRUE", Some("disabled")),
             ("nsAccountLock", "false", None),
             ("pwdAccountLockedTime", "000001010000Z", Some("disabled")),
@@ -206,6 +242,20 @@ mod tests {
             ("shadowExpire", "20819", Some("expired")),
         ] {
             assert_eq!(entry(&[(name, value)]).obstacle(NOW_MS), Ok(obstacle), "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn reads_the_time_of_a_password_in_the_form_of_each_server() {
+        for (name, value, time_ms) in [
+            ("pwdLastSet", "134432352000000000", NOW_MS),
+            ("pwdLastSet", "0", 0),
+            ("pwdChangedTime", "20270101000000Z", NOW_MS),
+            ("pwdUpdateTime", "20270101000000Z", NOW_MS),
+            ("krbLastPwdChange", "20270101000000Z", NOW_MS),
+            ("modifyTimestamp", "20270101000000Z", 0),
+        ] {
+            assert_eq!(entry(&[(name, value)]).password_changed_ms(), Ok(time_ms), "{name}: {value}");
         }
     }
 

@@ -4,9 +4,11 @@
 //! own. No account is cached here. An incomplete result is an error, because a missing group could hide a deny.
 
 mod connection;
+mod dirsrv;
 mod dn;
 mod entry;
 mod groups;
+mod listing;
 mod password_policy;
 mod schema;
 mod server;
@@ -25,6 +27,7 @@ use ozone_common::{Error, ErrorCode};
 use self::connection::Bind;
 use self::entry::Entry;
 use self::groups::Groups;
+pub use self::listing::Listing;
 use self::server::{Server, Session};
 pub use self::settings::Settings;
 
@@ -42,6 +45,8 @@ pub struct Account {
     pub name: String,
     /// The reason that the account must not be used, such as `disabled`.
     pub obstacle: Option<&'static str>,
+    /// When the password was last set, in milliseconds since the Unix epoch, or 0 if the server does not show that.
+    pub password_changed_ms: u64,
     /// The names of the user's groups, including nested ones, sorted.
     pub groups: Vec<String>,
 }
@@ -85,9 +90,7 @@ impl Directory {
         }
         server.run(|session| self.probe(session)).await?;
         renewed.map_err(|error| error.context("lookups work only while an earlier connection lasts"))?;
-        server
-            .run(|session| async move { password_policy::check_default(&session.connection, &self.settings).await })
-            .await
+        server.run(|session| async move { password_policy::check_default(&session, &self.settings).await }).await
     }
 
     /// Checks that at least one server serves searches.
@@ -204,10 +207,14 @@ impl Directory {
             let (settings, now_s) = (&*self.settings, (now_ms / 1000).cast_signed());
             obstacle = password_policy::Check { session, settings, user: &entry, now_s }.obstacle().await?;
         }
+        if obstacle.is_none() {
+            obstacle = dirsrv::obstacle(&session.connection, &entry, now_ms.cast_signed()).await?;
+        }
         let groups = Groups { session, settings: &self.settings, user: &entry }.names().await?;
         Ok(Some(Account {
             dn: entry.dn().to_owned(),
             id: entry.id(),
+            password_changed_ms: entry.password_changed_ms()?,
             name: self.settings.spell(name.unwrap_or(user)),
             obstacle,
             groups,

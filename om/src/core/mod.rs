@@ -312,9 +312,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
             identity::key_times::set_expiry(tx, &user, &access_key, expires_ms)
         }
         Command::RecordKeyUses { uses } => identity::key_times::record_uses(tx, uses),
-        Command::RecordEntry { user, entry_id, replaces } => {
-            identity::deleted_name::record_entry(tx, &user, entry_id, replaces)
-        }
+        Command::RecordEntries { ids, replaces } => identity::deleted_name::record_entries(tx, ids, replaces),
         Command::ChangeUser { user, change } => identity::user_state::change(tx, &user, change),
         Command::PutAccessKey { key, secret_key } => identity::declared_key::put(tx, &key, secret_key),
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),

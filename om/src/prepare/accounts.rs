@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::os_groups::may_have_account;
 use super::user_cache::UserCache;
 use crate::config::Config;
-use crate::service::check_name;
+use crate::service::check_identity_name;
 
 /// LIMIT: passwords that are verified at once. Logins have their own limit, so that they delay no other lookup.
 const LOGINS_MAX: usize = 8;
@@ -29,8 +29,10 @@ pub(crate) struct Standing {
     pub refusal: Option<Error>,
     /// The name and the ID of the user's entry, if she needs one and has one.
     pub entry: Option<(String, String)>,
-    /// Whether the user is refused because her name belonged to another entry.
+    /// Whether the user is refused because her name belonged to another entry, or her entry had another name.
     pub is_replaced: bool,
+    /// When the user's password was last set, or 0 if that is unknown.
+    pub password_changed_ms: u64,
 }
 
 pub(crate) struct Accounts {
@@ -72,7 +74,7 @@ pub fn account_refusal(user: &str, account: Option<&Account>) -> Option<String> 
 
 fn check_spelling(user: &str) -> Result<(), String> {
     let remedy = "an admin can rename the account, or name users by another attribute";
-    check_name(user.to_owned(), "user").map(drop).map_err(|error| format!("{}; {remedy}", error.message))
+    check_identity_name(user.to_owned(), "user").map(drop).map_err(|error| format!("{}; {remedy}", error.message))
 }
 
 /// Checks that a login can stand for `user`, who must be neither local nor a tenant's nor an identity provider's.
@@ -119,8 +121,9 @@ impl Accounts {
         let account = self.cache.get(name, find).await?;
         let refusal = account_refusal(name, account.as_deref()).map(denied);
         let entry = account.as_ref().filter(|it| it.name == name).map(|it| (it.name.clone(), it.id.clone()));
+        let password_changed_ms = account.as_ref().map_or(0, |it| it.password_changed_ms);
         let groups = account.filter(|_| name == user && refusal.is_none()).map(|account| account.groups.clone());
-        Ok(Standing { groups: groups.unwrap_or_default(), refusal, entry, is_replaced: false })
+        Ok(Standing { groups: groups.unwrap_or_default(), refusal, entry, is_replaced: false, password_changed_ms })
     }
 
     /// Makes the next lookup of `user` ask the directory.
@@ -134,12 +137,12 @@ impl Accounts {
         if is_federated_name(user) { Ok(()) } else { check_plain_name(&self.local_users, user).map_err(denied) }
     }
 
-    /// Verifies a password, and returns the user's name as O3 spells it.
+    /// Verifies a password, and returns the user's account.
     ///
     /// # Errors
     /// `Unauthenticated` with a cause that the user must not learn, `PermissionDenied` if only her name is unusable,
     /// `NotSupported` without a directory, or `Unavailable`.
-    pub async fn authenticate(&self, user: &str, password: &str) -> Result<String, Error> {
+    pub async fn authenticate(&self, user: &str, password: &str) -> Result<Account, Error> {
         let missing = || Error::new(ErrorCode::NotSupported, "the cluster has no LDAP directory (om.ldap)");
         let directory = self.directory.as_ref().ok_or_else(missing)?;
         let _permit = self.logins.acquire().await.expect("the semaphore is never closed");
@@ -150,7 +153,7 @@ impl Accounts {
         login_refusal(&self.local_users, &account).map_or(Ok(()), |reason| Err(refused(reason)))?;
         // A new login shows a new group at once.
         self.forget(&account.name);
-        Ok(account.name)
+        Ok(account)
     }
 }
 
@@ -172,9 +175,12 @@ mod tests {
 
     #[test]
     fn a_password_stands_for_no_user_of_an_identity_provider() {
-        for (name, is_refused) in [("ann", false), ("oidc:ann", true), ("jürgen", true), ("root", true)] {
-            let (dn, id) = Default::default();
-            let account = Account { dn, id, name: name.into(), obstacle: None, groups: Vec::new() };
+        for (name, is_refused) in
+            [("ann", false), ("oidc:ann", true), ("jürgen", false), ("ju\u{308}rgen", true), ("root", true)]
+        {
+            let (dn, id, password_changed_ms) = Default::default();
+            let account =
+                Account { dn, id, password_changed_ms, name: name.into(), obstacle: None, groups: Vec::new() };
             assert_eq!(login_refusal(&["root".into()], &account).is_some(), is_refused, "{name}");
         }
     }

@@ -1,9 +1,12 @@
-//! Ties each name to one entry of the LDAP directory, so that a later entry with that name is not the same user.
+//! Ties each name to one entry of the LDAP directory, so that a later entry with that name is not the same user, and
+//! a renamed entry does not leave the denies of its name behind.
 //!
 //! The leader records the entry's ID when it first looks up the name. It serves every change, so a user can create
-//! nothing before that. `background::ldap` looks up the users who have something and make no request.
+//! nothing before that. `background::ldap` records all other entries, because anybody may give their names a file.
 
-use futures::future::try_join_all;
+use std::collections::BTreeMap;
+
+use futures::future::{join_all, try_join_all};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1 as om;
 
@@ -14,6 +17,7 @@ use crate::log::Log;
 use crate::migrate::records_deleted_names;
 use crate::prepare::accounts::Standing;
 use crate::tables::identity::{self, IdentityRow};
+use crate::tables::ldap_entry;
 
 const REPLACED: &str = "belonged to an earlier entry of the LDAP directory";
 /// LIMIT: users on a page of a listing that looks up each.
@@ -28,28 +32,40 @@ impl<L: Log> Shared<L> {
         Ok(self.log.layout()?.is_some_and(records_deleted_names))
     }
 
-    /// Returns what the directory says about a user. An entry other than the recorded one is refused.
+    /// Returns the ID that is recorded for a name, and the name that is recorded for an ID.
+    fn recorded(&self, name: &str, id: &str) -> Result<(Option<String>, Option<String>), Error> {
+        let view = self.log.view();
+        let recorded = ldap_entry::id_of(&view, name).and_then(|it| Ok((it, ldap_entry::name_of(&view, id)?)));
+        recorded.map_err(|error| crate::error::store(&error))
+    }
+
+    /// Returns what the directory says about a user. An entry or a name other than the recorded one is refused.
     ///
     /// # Errors
     /// `Unavailable` if the lookup fails.
     pub(crate) async fn standing(&self, user: &str) -> Result<Standing, Error> {
         let standing = self.accounts.standing(user).await?;
-        let Some((name, entry_id)) = &standing.entry else { return Ok(standing) };
-        let recorded = self.user_row(name)?.entry_id;
-        if recorded == *entry_id {
-            return Ok(standing);
-        } else if !recorded.is_empty() {
-            self.log.read_barrier().await?;
-        } else if self.records_entries()? && self.can_run_background_work().await {
-            let (user, entry_id) = (name.clone(), entry_id.clone());
-            self.log.propose_internal(Command::RecordEntry { user, entry_id, replaces: false }).await?;
+        let Some((name, id)) = &standing.entry else { return Ok(standing) };
+        match self.recorded(name, id)? {
+            (Some(own_id), Some(own_name)) if own_id == *id && own_name == *name => return Ok(standing),
+            (Some(_), _) => self.log.read_barrier().await.map(drop)?,
+            (None, _) if !id.is_empty() && self.records_entries()? && self.can_run_background_work().await => {
+                let ids = BTreeMap::from([(name.clone(), id.clone())]);
+                self.log.propose_internal(Command::RecordEntries { ids, replaces: false }).await?;
+            }
+            (None, _) => {}
         }
-        let recorded = self.user_row(name)?.entry_id;
-        if recorded.is_empty() || recorded == *entry_id {
-            return Ok(standing);
-        }
-        let inherited = ["that user's keys and files".to_owned()];
-        let text = deleted_name::refusal(IdentityKind::User, name, REPLACED, &inherited).message;
+        let text = match self.recorded(name, id)? {
+            (Some(other), _) if other != *id => {
+                let inherited = ["that user's keys and files".to_owned()];
+                deleted_name::refusal(IdentityKind::User, name, REPLACED, &inherited).message
+            }
+            (_, Some(former)) if former != *name => format!(
+                "the LDAP entry of user `{name}` had the name `{former}`, whose denies do not apply to the new name; \
+                 have an admin review them and run `ozone s3 user resume` with the new name"
+            ),
+            _ => return Ok(standing),
+        };
         let refusal = Some(Error::new(ErrorCode::PermissionDenied, text));
         Ok(Standing { groups: Vec::new(), refusal, is_replaced: true, ..standing })
     }
@@ -65,7 +81,13 @@ impl<L: Log> Shared<L> {
             return Ok(());
         }
         // An admin can manage keys while the directory is down, and every use of a key is checked.
-        let replaced = self.standing(user).await.ok().filter(|it| it.is_replaced).and_then(|it| it.entry);
+        let refused = self.standing(user).await.ok().filter(|it| it.is_replaced).unwrap_or_default();
+        let replaced = refused.entry;
+        if let Some((name, id)) = &replaced
+            && self.recorded(name, id)?.0.is_none_or(|own| own == *id)
+        {
+            return refused.refusal.map_or(Ok(()), Err);
+        }
         let user = user.to_owned();
         self.read_blocking(move |view| match replaced {
             None => deleted_name::require_no_member(view, &user),
@@ -88,19 +110,40 @@ impl<L: Log> Shared<L> {
     /// Makes the entry that now has the name `user` hers.
     pub(super) async fn confirm_entry(&self, user: &str) -> Result<(), Error> {
         self.accounts.forget(user);
-        if !self.user_row(user)?.entry_id.is_empty()
-            && let Some((user, entry_id)) = self.accounts.standing(user).await?.entry
-        {
-            self.log.propose_internal(Command::RecordEntry { user, entry_id, replaces: true }).await?;
+        let entry = match self.accounts.standing(user).await {
+            // A name without an entry can be resumed while the directory is down.
+            Err(_) if self.recorded(user, "")?.0.is_none() => None,
+            found => found?.entry,
+        };
+        if let Some(entry) = entry.filter(|(name, _)| name == user) {
+            self.log.propose_internal(Command::RecordEntries { ids: [entry].into(), replaces: true }).await?;
         }
         Ok(())
     }
 
+    /// Returns the number of users on a page of a listing, of which each may need a lookup.
+    pub(super) fn user_page_limit(&self, requested: u32) -> u32 {
+        match requested {
+            _ if self.accounts.directory().is_none() => requested,
+            0 => LOOKUPS_PER_PAGE_MAX,
+            _ => requested.min(LOOKUPS_PER_PAGE_MAX),
+        }
+    }
+
+    /// Marks the users who are refused for their entries. An admin can also list users while the directory is down.
+    pub(super) async fn mark_replaced(&self, users: &mut [om::UserInfo]) {
+        if self.accounts.directory().is_some() {
+            let marks = join_all(users.iter_mut().map(|user| async move {
+                user.is_replaced = self.standing(&user.name).await.is_ok_and(|standing| standing.is_replaced);
+            }));
+            tokio::time::timeout(self.config.ldap.timeout.duration(), marks).await.ok();
+        }
+    }
+
     /// Returns one page of the users whose entry is recorded, each with the directory's current state.
     pub(super) async fn list_directory_users(&self, request: om::ListUsers) -> Result<om::UserList, Error> {
-        let limit = if request.limit == 0 { LOOKUPS_PER_PAGE_MAX } else { request.limit.min(LOOKUPS_PER_PAGE_MAX) };
-        let (request, now_ms) = (om::ListUsers { limit, ..request }, self.now_ms());
-        let mut page = self.read_blocking(move |view| Ok(user::list(view, &request, Vec::new(), now_ms)?)).await?;
+        let now_ms = self.now_ms();
+        let mut page = self.read_blocking(move |view| Ok(user::list_recorded(view, &request, now_ms)?)).await?;
         page.users.iter().for_each(|user| self.accounts.forget(&user.name));
         let standings = try_join_all(page.users.iter().map(|user| self.standing(&user.name))).await?;
         for (user, standing) in page.users.iter_mut().zip(standings) {

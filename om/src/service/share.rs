@@ -108,10 +108,11 @@ fn decisions(
     Ok(found)
 }
 
-/// Returns whether a user or group has a row or a key.
+/// Returns whether a user or group has a row, a key or an entry in the directory.
 fn is_stored(view: &NamespaceView<'_>, name: &str, is_group: bool) -> Result<bool, CoreError> {
     let kind = if is_group { IdentityKind::Group } else { IdentityKind::User };
     Ok(identity::get(view, kind, name)? != identity::IdentityRow::default()
+        || !is_group && crate::tables::ldap_entry::id_of(view, name)?.is_some()
         || !is_group && !user::describe(view, name.to_owned(), 0)?.access_keys.is_empty())
 }
 

@@ -46,6 +46,7 @@ impl<L: Log> UserService<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
         // Only the leader knows the uses of access keys that are not stored yet.
         self.shared.log.require_leader().await?;
+        let request = om::ListUsers { limit: self.shared.user_page_limit(request.limit), ..request };
         if request.of_directory {
             return Ok(reply(Op::Users(self.shared.list_directory_users(request).await?)));
         }
@@ -56,6 +57,7 @@ impl<L: Log> UserService<L> {
             user.admin = self.shared.config.is_admin(&user.name);
             self.access.key_uses.complete(user);
         }
+        self.shared.mark_replaced(&mut page.users).await;
         Ok(reply(Op::Users(page)))
     }
 

@@ -3,8 +3,8 @@
 //! - `identity`: kind ‖ name → [`IdentityRow`].
 //! - `policy`: name → [`PolicyRow`].
 //!
-//! A user has a row only if the user has policies, groups, additional access keys, a tenant, a restriction, a
-//! suspension or a directory's entry. A user without a row has the permissions of an AWS account.
+//! A user has a row only if the user has policies, groups, additional access keys, a tenant, a restriction or a
+//! suspension. A user without a row has the permissions of an AWS account.
 
 use bytes::Bytes;
 use ozone_kvstore::{Read, Result, Table};
@@ -23,7 +23,7 @@ pub enum IdentityKind {
     Group,
 }
 
-/// A user or group. Tags 1–9 in use.
+/// A user or group. Tags 1–6, 8 and 9 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IdentityRow {
     /// The names of the attached policies.
@@ -46,9 +46,6 @@ pub struct IdentityRow {
     /// Whether the user, or each member of the group, lacks the permissions of an account even without a policy.
     #[prost(bool, tag = "6")]
     pub is_restricted: bool,
-    /// The ID of the user's entry in the LDAP directory, or empty. Since layout version 5.
-    #[prost(string, tag = "7")]
-    pub entry_id: String,
     /// Whether the user is known to be the same person as the tenants' users of that name. Since layout version 5.
     #[prost(bool, tag = "8")]
     pub is_confirmed: bool,

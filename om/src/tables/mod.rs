@@ -19,6 +19,7 @@ pub mod hold;
 pub mod identity;
 pub mod inode;
 pub mod key;
+pub mod ldap_entry;
 pub mod lifecycle;
 pub mod marks;
 pub mod meta;
@@ -106,10 +107,12 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (deleted::DIRECTORIES, TableOptions::Queue),
     (pinned::TABLE, TableOptions::Queue),
     (secret::TABLE, TableOptions::Rows),
+    (secret::REVOKED, TableOptions::Rows),
     (delegation::TABLE, TableOptions::Rows),
     (delegation::EXPIRIES, TableOptions::Rows),
     (identity::TABLE, TableOptions::Rows),
     (identity::POLICIES, TableOptions::Rows),
+    (ldap_entry::TABLE, TableOptions::Rows),
     (ranger::TABLE, TableOptions::Resident),
     (ranger::CHUNKS, TableOptions::Rows),
     (ranger::BINDINGS, TableOptions::Rows),

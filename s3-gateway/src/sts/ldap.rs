@@ -56,7 +56,7 @@ pub(super) async fn assume_role<B: Backend>(
     let role = Role { action: ServiceAction::AssumeRoleWithLdapIdentity, path: NAME, peer };
     role.authorize(sts, &*sts.access.authenticator.federated_account(&user, &[]).await?)?;
     let credentials = Credentials { access_key, secret_key, token };
-    audit_session((&user, ""), ACTION, &credentials, id, peer.client);
+    audit_session((&user, "", ""), ACTION, &credentials, id, peer.client);
     Ok(success_response("AssumeRoleWithLDAPIdentityResponse", "AssumeRoleWithLDAPIdentityResult", id, |out| {
         write_credentials(out, &credentials, expires_ms);
         write_role(out, &user, &SessionRequest { role: NAME.to_owned(), claims });

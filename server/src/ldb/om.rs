@@ -11,8 +11,8 @@ use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, cluster_pair, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity, inode, key,
-    lifecycle, meta, open, part, past, pinned, ranger, revocation, schedule, secret, setting, shared, site, snapshot,
-    snapshot_restore, time_range, upload, usage, version, volume, work,
+    ldap_entry, lifecycle, meta, open, part, past, pinned, ranger, revocation, schedule, secret, setting, shared, site,
+    snapshot, snapshot_restore, time_range, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -143,12 +143,12 @@ rows! {
     event::QueueRow { length volume bucket }
     event::DeliveryRow { event rule_id region bucket_owner }
     secret::SecretRow { created_ms user is_root expires_ms last_used_ms misdated_ms, secret secret_key encrypted }
-    secret::OriginRow { access_key created_ms; text token }
+    secret::OriginRow { access_key created_ms suspension real_user certificate password_changed_ms; text token }
     revocation::RevocationRow { revoked_ms sequence slot }
     revocation::LedgerRow { keys_and_users tokens gap_ms needs_review }
     delegation::TokenRow { expires_ms is_login origin, secret password encrypted digest }
     identity::IdentityRow {
-        policies memberships access_keys role suspended_until_ms is_restricted entry_id is_confirmed is_emptied
+        policies memberships access_keys role suspended_until_ms is_restricted is_confirmed is_emptied
     }
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {
@@ -267,11 +267,12 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         ranger::TABLE => ("", message::<ranger::ServiceRow>),
         ranger::BINDINGS => ("", message::<RangerBinding>),
         ranger::CHUNKS => ("", |value| Ok(Some(json!({ "length": value.len() })))),
-        secret::TABLE => ("", message::<secret::SecretRow>),
+        secret::TABLE | secret::REVOKED => ("", message::<secret::SecretRow>),
         delegation::TABLE => ("", message::<delegation::TokenRow>),
         delegation::EXPIRIES => ("expiresMs", as_text),
         identity::TABLE => ("", message::<identity::IdentityRow>),
         identity::POLICIES => ("", message::<identity::PolicyRow>),
+        ldap_entry::TABLE => ("", as_text),
         // The row of a ranking is only a key. The row of a key prefix has no directory.
         usage::TABLE if row_key.get(16).is_some_and(|kind| *kind != b'p') => ("bucket", as_text),
         usage::TABLE if row_key.len() > 16 => ("bucket", message::<usage::UsageRow>),
@@ -281,6 +282,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         meta::TABLE if row_key == revocation::LEDGER => ("", message::<revocation::LedgerRow>),
         meta::TABLE if row_key.starts_with(revocation::SLOTS) => ("", as_text),
         meta::TABLE if row_key.starts_with(revocation::PREFIX) => ("", message::<revocation::RevocationRow>),
+        meta::TABLE if row_key.starts_with(revocation::SUSPENSIONS) => ("", message::<revocation::RevocationRow>),
         meta::TABLE if row_key == fsck::PROGRESS => ("", message::<fsck::ProgressRow>),
         meta::TABLE if row_key == expiry::UPLOAD_AGES_BACKFILL => ("", message::<expiry::BackfillRow>),
         meta::TABLE if row_key.starts_with(b"delete_hold/") => ("", message::<hold::HoldRow>),

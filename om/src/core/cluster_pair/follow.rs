@@ -14,7 +14,7 @@ use ozone_proto::site::PAIR_USER;
 use super::definition::{self, Kind};
 use super::{Received, bucket, refusal};
 use crate::core::buckets::{binding, quota, volume as volumes};
-use crate::core::identity::{credentials, policy, tenant};
+use crate::core::identity::{credentials, deleted_name, policy, tenant};
 use crate::core::site::Site;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, Hint};
@@ -314,7 +314,7 @@ fn put_identity(
         row.memberships = new.groups;
         // The primary's admin has resumed the name, perhaps for another entry of the directory.
         if old.is_deleted() {
-            row.entry_id.clear();
+            deleted_name::forget_entry(tx, name)?;
         }
         policy::put_identity(tx, kind, name, &row);
     } else {

@@ -237,13 +237,11 @@ pub enum Command {
         /// Each access key with the time of its use.
         uses: Vec<(String, u64)>,
     },
-    /// Stores which entry of the LDAP directory a user is.
-    RecordEntry {
-        /// The user's name.
-        user: String,
-        /// The entry's ID.
-        entry_id: String,
-        /// Whether to replace an ID that is already stored.
+    /// Stores which entries of the LDAP directory users are.
+    RecordEntries {
+        /// The ID of each user's entry, by her name.
+        ids: std::collections::BTreeMap<String, String>,
+        /// Whether to replace an ID or a name that is already stored.
         replaces: bool,
     },
     /// Suspends, resumes or deletes a user.

@@ -149,7 +149,7 @@ impl Command {
             | Self::Ranger(RangerCommand::PutChunk { .. } | RangerCommand::Activate { .. } | RangerCommand::Remove(_))
             | Self::Restore(RestoreCommand::Cancel(..) | RestoreCommand::Fail(..) | RestoreCommand::Expire(..))
             // A user can delete nothing before her entry is recorded.
-            | Self::RecordEntry { .. }
+            | Self::RecordEntries { .. }
             | Self::ReclaimSnapshot { .. }
             | Self::ReclaimDirectory { .. }
             | Self::ReclaimParts { .. } => maintains(Frees),

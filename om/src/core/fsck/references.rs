@@ -16,9 +16,9 @@ use crate::tables::past::PastRow;
 use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
-    TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, lifecycle, meta, open, part,
-    past, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64, upload, usage, value,
-    version, volume, work,
+    TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, ldap_entry, lifecycle, meta,
+    open, part, past, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64, upload,
+    usage, value, version, volume, work,
 };
 
 /// How the rows of a table refer to blocks.
@@ -98,10 +98,12 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (event::QUEUES, Content::NoBlocks),
     (event::DELIVERIES, Content::NoBlocks),
     (secret::TABLE, Content::NoBlocks),
+    (secret::REVOKED, Content::NoBlocks),
     (delegation::TABLE, Content::NoBlocks),
     (delegation::EXPIRIES, Content::NoBlocks),
     (identity::TABLE, Content::NoBlocks),
     (identity::POLICIES, Content::NoBlocks),
+    (ldap_entry::TABLE, Content::NoBlocks),
     (usage::TABLE, Content::NoBlocks),
 ];
 

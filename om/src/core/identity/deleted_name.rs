@@ -3,6 +3,7 @@
 //! Files, rules and tenants know only names. So a name that was deleted, that a tenant's user has, or that has passed
 //! to another entry of the LDAP directory is refused until an admin resumes it.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use ozone_common::name::{BucketName, VolumeName};
@@ -18,7 +19,7 @@ use crate::core::{CoreError, NamespaceView};
 use crate::migrate::records_deleted_names;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::identity::{self, DELETED, IdentityKind, IdentityRow};
-use crate::tables::{decode, secret};
+use crate::tables::{decode, ldap_entry, secret};
 
 /// LIMIT: buckets that a refusal examines, and that it names.
 const EXAMINED_MAX: usize = if cfg!(test) { 20 } else { 10_000 };
@@ -135,13 +136,32 @@ pub(super) fn track_group(layout: u32, old: &IdentityRow, new: &IdentityRow) -> 
     }
 }
 
-/// Stores the ID of the directory's entry that has the name `user`. Only an admin's word replaces an earlier one.
-pub(crate) fn record_entry(tx: &mut Tx<'_>, user: &str, entry_id: String, replaces: bool) -> Result<Op, CoreError> {
-    let row = identity::get(tx.view, IdentityKind::User, user)?;
-    if records_deleted_names(tx.stamp.layout) && (replaces || row.entry_id.is_empty()) {
-        policy::put_identity(tx, IdentityKind::User, user, &IdentityRow { entry_id, ..row });
+/// Ties names to the IDs of the directory's entries. Only an admin's word replaces an earlier ID or name.
+pub(crate) fn record_entries(tx: &mut Tx<'_>, ids: BTreeMap<String, String>, replaces: bool) -> Result<Op, CoreError> {
+    if !records_deleted_names(tx.stamp.layout) {
+        return Ok(empty_response());
+    }
+    for (name, id) in ids {
+        if !replaces && ldap_entry::id_of(tx.view, &name)?.is_some() {
+            continue;
+        } else if id.is_empty() {
+            forget_entry(tx, &name)?;
+            continue;
+        }
+        if replaces || ldap_entry::name_of(tx.view, &id)?.is_none() {
+            tx.batch.put(ldap_entry::TABLE, ldap_entry::id_key(&id), name.clone());
+        }
+        tx.batch.put(ldap_entry::TABLE, ldap_entry::name_key(&name), id);
     }
     Ok(empty_response())
+}
+
+/// Frees a name for another entry. Its entry stays tied to it, and so cannot return under another name.
+pub(crate) fn forget_entry(tx: &mut Tx<'_>, name: &str) -> Result<(), CoreError> {
+    if ldap_entry::id_of(tx.view, name)?.is_some() {
+        tx.batch.delete(ldap_entry::TABLE, ldap_entry::name_key(name));
+    }
+    Ok(())
 }
 
 /// Describes what a name gives its holder. It names the buckets of the volume `shown`, or all if that is empty.

@@ -134,6 +134,7 @@ pub(crate) fn change(
         IdentityChange::Resume => row.suspended_until_ms = 0,
         IdentityChange::AddUser(user) => {
             deleted_name::require_free_group(tx.view, name)?;
+            deleted_name::require_free(tx.view, user, tx.caller.admin)?;
             let mut member = identity::get(tx.view, IdentityKind::User, user)?;
             if add_name(&mut row.memberships, user, USERS_MAX, "users per group")? {
                 add_name(&mut member.memberships, name, PER_IDENTITY_MAX, "groups per user")?;
@@ -202,7 +203,7 @@ pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Res
         ..IdentityRow::default()
     };
     put_identity(tx, IdentityKind::User, user, &remaining);
-    Ok(())
+    deleted_name::forget_entry(tx, user)
 }
 
 /// Returns the names of all policies that apply to a user: directly, through the groups in `row`, and through `groups`,

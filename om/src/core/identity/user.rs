@@ -9,9 +9,9 @@ use ozone_proto::om::v1 as om;
 
 use super::user_state;
 use crate::core::queries::list::{page_limit, scan_from};
-use crate::tables::decode;
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
 use crate::tables::secret::{self, SecretRow};
+use crate::tables::{decode, ldap_entry};
 
 /// Returns what the OM stores about a user. All lists are empty for an unknown user.
 pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om::UserInfo> {
@@ -46,9 +46,7 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
     let after = Bound::Excluded(request.start_after.as_bytes());
     for entry in scan_from(view, secret::TABLE, request.prefix.as_bytes(), after)? {
         let (access_key, value) = entry?;
-        if request.of_directory {
-            break;
-        } else if decode::<SecretRow>(secret::TABLE, value)?.user.is_empty() {
+        if decode::<SecretRow>(secret::TABLE, value)?.user.is_empty() {
             names.insert(String::from_utf8_lossy(&access_key).into_owned());
         }
         if names.len() > limit {
@@ -61,11 +59,7 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
     for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
         let (key, value) = entry?;
         let row: IdentityRow = decode(identity::TABLE, value)?;
-        let is_listed = match request.of_directory {
-            true => !row.entry_id.is_empty() && !row.is_deleted(),
-            false => now_ms < row.suspended_until_ms && !row.is_deleted() || !row.is_remnant(),
-        };
-        if is_listed {
+        if now_ms < row.suspended_until_ms && !row.is_deleted() || !row.is_remnant() {
             names.insert(identity::name(&key)?);
             count += 1;
         }
@@ -77,4 +71,20 @@ pub(crate) fn list(view: &dyn Read, request: &om::ListUsers, admins: Vec<String>
     let truncated = names.len() > limit;
     let users = names.into_iter().take(limit).map(|name| describe(view, name, now_ms)).collect::<Result<_>>()?;
     Ok(om::UserList { users, truncated })
+}
+
+/// Like [`list`], for the users whose entry in the LDAP directory is recorded.
+pub(crate) fn list_recorded(view: &dyn Read, request: &om::ListUsers, now_ms: u64) -> Result<om::UserList> {
+    let (prefix, after) = (ldap_entry::name_key(&request.prefix), ldap_entry::name_key(&request.start_after));
+    let mut page = om::UserList::default();
+    for entry in scan_from(view, ldap_entry::TABLE, &prefix, Bound::Excluded(after.as_slice()))? {
+        let name = String::from_utf8_lossy(&entry?.0[1..]).into_owned();
+        if page.users.len() == page_limit(request.limit) {
+            page.truncated = true;
+            break;
+        } else if !identity::get(view, IdentityKind::User, &name)?.is_deleted() {
+            page.users.push(describe(view, name, now_ms)?);
+        }
+    }
+    Ok(page)
 }
