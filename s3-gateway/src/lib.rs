@@ -47,6 +47,7 @@ mod transport_test;
 mod watch;
 mod xml;
 
+pub use audit::decode_url_path;
 pub use config::Config;
 pub use op::documents;
 pub use proxy::AddressRange;

@@ -55,6 +55,7 @@ pub(crate) fn report_activity(
     let scm = has_scm.then(|| Scm::connect(addresses, credentials, env.clone())).transpose()?;
     let (host, following) = crate::host_report::reporter(role, port, settings, credentials, env);
     let searching = scm.clone().map(|scm| audit::serve(scm, audit::Places::new(role, settings), env.clone()));
+    let audit_log = audit::reporter(env.clock.now_ms());
     let clock = env.clock.clone();
     let (found, full_disks) = watch::channel(Vec::new());
     let watching = WrittenPaths::of(role, settings).watch(env.clone(), found);
@@ -93,6 +94,7 @@ pub(crate) fn report_activity(
                 tasks: tasks.report(),
                 host: Some(host()),
                 serves_audit: true,
+                audit_log: audit_log(),
                 settings: Some(link.report()),
             };
             // Only the leader serves this call, so the session does not stay with a member that was removed.

@@ -16,6 +16,7 @@ from pprint import pformat
 import pytest
 
 from harness.dev import dev_cluster
+from suites.access_model.audit import wait_for_list_of_logs
 from suites.access_model.model import Request, Rules, apply
 from suites.access_model.protocols import PROTOCOLS, Refused
 from suites.access_model.ranger_services import RangerServices
@@ -174,6 +175,7 @@ def migrated_cluster(directory, settings):
     with development.started(directory, settings=settings) as cluster:
         cluster.ozone("admin", "om", "time", "confirm")
         cluster.ozone("admin", "upgrade", "finalize", "--yes", *SAME_USERS)
+        wait_for_list_of_logs(cluster)
         yield cluster
 
 

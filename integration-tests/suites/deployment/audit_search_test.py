@@ -1,7 +1,9 @@
 """`ozone admin audit` answers who has deleted an object, from the logs of all hosts, or says why it cannot."""
 
 import json
+import shutil
 import signal
+import time
 from datetime import UTC, datetime
 from typing import Any
 
@@ -12,11 +14,13 @@ from harness import s3
 from harness.dev import dev_cluster
 from harness.logs import scratch_directory
 from harness.program import assert_failed, attempt, program, spawn
-from harness.server import form_cluster
+from harness.server import form_cluster, join_command
 from harness.wait import wait_for
 from suites.directory.testbed import secure_cluster
 
 ODD_KEY = 'd/a b\n"é"%20'
+# The seconds in which each role reports its log to the SCM at least twice.
+REPORT_TIME = 6
 
 
 @pytest.fixture(scope="module")
@@ -75,6 +79,31 @@ def test_an_objects_path_finds_each_way_to_delete_it(testbed):
 
     [line] = testbed.ozone("admin", "audit", f"--path=s3://tree/{ODD_KEY}", "--op=delete").splitlines()
     assert ' user=ann op=DELETE_KEYS resource="/s3v/tree/d/a b\\n\\"é\\"%20" result=SUCCESS ' in line
+
+
+def test_a_path_finds_the_refusals_through_its_links(testbed):
+    endpoint = testbed.cluster.environment["OZONE_S3_ENDPOINT"]
+    testbed.admin.client.create_bucket(Bucket="source")
+    for link in ("kept-link", "deleted-link"):
+        testbed.ozone("sh", "bucket", "link", "/s3v/source", f"/s3v/{link}")
+    eve, shell = user(testbed, "eve")
+    for refused in (
+        lambda: s3.client(endpoint, s3.key_pair("UNKNOWN", "secret")).get_object(Bucket="kept-link", Key="a"),
+        lambda: eve.put_object(Bucket="deleted-link", Key="a", Body=b"x"),
+        lambda: eve.delete_objects(Bucket="deleted-link", Delete={"Objects": [{"Key": "b"}]}),
+    ):
+        with pytest.raises(ClientError):
+            refused()
+    assert shell.attempt("sh", "bucket", "info", "/s3v/deleted-link").returncode != 0
+    testbed.ozone("sh", "bucket", "delete", "/s3v/deleted-link")
+
+    def refusals(path: str) -> set[tuple[str, str]]:
+        return {(it["op"], it["resource"]) for it in search(testbed, f"--path={path}") if it["decision"] == "deny"}
+
+    of_a = {("Authenticate", "/s3v/kept-link/a"), ("PutObject", "/s3v/deleted-link/a")}
+    assert refusals("s3://source/a") >= of_a
+    assert ("DeleteObjects", "/s3v/deleted-link/b") in refusals("s3://source/b")
+    assert refusals("s3://source") >= of_a | {("INFO_BUCKET", "/s3v/deleted-link")}
 
 
 def test_the_trash_and_lifecycle_rules_have_records(testbed):
@@ -187,6 +216,83 @@ def test_the_logs_of_all_hosts_are_merged_and_each_missing_one_is_named(servers)
     h2.start()
     h2.wait_until_ready()
     assert "sent its records to its process log" in created()[1]
-    since = round(datetime.now(UTC).timestamp() * 1000)
+    since = start_of_whole_period(h1)
     h1.run("sh volume create /vol4")
     assert created(f"--since={since}") == ([f"/vol4@{h1.address}"], "")
+
+
+def now_ms() -> int:
+    return round(datetime.now(UTC).timestamp() * 1000)
+
+
+def missing(host, options: str = "") -> str:
+    result = host.attempt(f"admin audit --op=create_volume {options}")
+    assert result.returncode == (5 if result.stderr else 0), result.stderr
+    return result.stderr
+
+
+def start_of_whole_period(host) -> int:
+    """Waits until a search from now on lacks nothing, and returns that time."""
+
+    def attempt_now() -> int | None:
+        since = now_ms()
+        return None if missing(host, f"--since={since}") else since
+
+    return wait_for("the SCM has recorded the end of the earlier logs", attempt_now)
+
+
+def restart(host, while_stopped=lambda: None, **variables: str) -> None:
+    time.sleep(REPORT_TIME)
+    host.stop("server")
+    while_stopped()
+    host.start(**variables)
+    host.wait_until_ready()
+
+
+def test_a_period_before_the_first_file_is_named(servers):
+    [host] = servers(1)
+    host.run(f"init --managers {host.address}")
+    host.start(OZONE__TELEMETRY__AUDIT_TO_LOG="true")
+    host.wait_until_ready()
+    restart(host)
+    assert f"{host.address}: om: records from " in missing(host) and "to its process log" in missing(host)
+
+    since = f"--since={start_of_whole_period(host)}"
+    host.run("sh volume create /lost")
+    restart(host)
+    assert missing(host, since) == ""
+    restart(host, lambda: shutil.rmtree(host.data / "audit"))
+    assert f"{host.address}: om: records from " in missing(host, since) and "was deleted" in missing(host, since)
+    start_of_whole_period(host)
+
+
+def test_an_unwritable_file_and_a_removed_host_are_named(servers):
+    manager, gateway = servers(2)
+    form_cluster([manager], 1).wait_until_ready()
+    joined = now_ms()
+    gateway.variables["OZONE__CLUSTER__ROLES"] = "s3g"
+    gateway.run(join_command(manager.run("admin token create --role host")))
+    gateway.start()
+    gateway.wait_until_live("s3g")
+    wait_for("a new host lacks nothing", lambda: missing(manager), expected="")
+
+    def refuse_a_request():
+        with pytest.raises(ClientError, match="InvalidAccessKeyId"):
+            s3.client(f"http://{gateway.address}:9878", s3.key_pair("UNKNOWN", "secret")).list_buckets()
+
+    log = gateway.data / "audit/s3g.log"
+    log.mkdir(parents=True)
+    refuse_a_request()
+    assert f"{gateway.address}: s3: the file could not be written" in missing(manager)
+    shutil.rmtree(log.parent)
+    refuse_a_request()
+    assert f"{log}: records from " in missing(manager) and "could not be written" in missing(manager)
+    assert "access_key=UNKNOWN" in manager.attempt("admin audit --key=UNKNOWN").stdout
+
+    since = f"--since={start_of_whole_period(manager)}"
+    time.sleep(REPORT_TIME)
+    gateway.stop("server")
+    manager.run(f"admin host remove --yes {gateway.address}")
+    assert f"{gateway.address}: s3: records from " in missing(manager, since)
+    assert missing(manager, f"--until={joined}") == ""
+    start_of_whole_period(manager)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::coverage::{Coverage, Gap, head_of, now_ms};
+use crate::coverage::{Coverage, Gap, Identity, head_of, now_ms};
 use crate::default_audit::DefaultAuditFile;
 use crate::{RateLimit, RotatingFile, TelemetryError, log};
 
@@ -28,6 +28,8 @@ struct AuditWriter {
     buffer: Mutex<Buffer>,
     not_empty: Condvar,
     file: Mutex<TrackedFile>,
+    /// A copy of the file's identity, whose readers need not wait for the disk.
+    identity: Mutex<Option<Identity>>,
 }
 
 #[derive(Default)]
@@ -56,6 +58,7 @@ impl TrackedFile {
         let path = self.destination.path().filter(|path| path.is_file() && !path.starts_with("/dev"))?.to_owned();
         if !std::mem::replace(&mut self.is_loaded, true) {
             let own = std::mem::replace(&mut self.coverage, Coverage::load(&path, Some(self.started_ms)));
+            self.coverage.identity = self.coverage.identity.or(own.identity);
             own.gaps.into_iter().for_each(|gap| self.coverage.add(gap));
         }
         Some(path)
@@ -72,6 +75,7 @@ impl TrackedFile {
             // ORDER: load before the write, which changes the time from which an earlier process lost records.
             self.load();
         }
+        self.coverage.identity.get_or_insert_with(|| Identity::new(self.started_ms));
         let result = self.destination.append(&buffer.lines);
         match (&result, self.coverage.gaps.last_mut().filter(|_| self.is_failing)) {
             (Ok(()), _) if self.coverage.head.is_some() => {}
@@ -162,7 +166,15 @@ pub fn current() -> Option<(Option<PathBuf>, Coverage)> {
     let writer = WRITER.get()?;
     writer.flush();
     let mut file = writer.file.lock();
-    Some((file.load(), file.coverage.clone()))
+    let path = file.load();
+    *writer.identity.lock() = file.coverage.identity;
+    Some((path, file.coverage.clone()))
+}
+
+/// Returns the identity of this process's audit file. That of an existing file is known only after the first record or
+/// a call of [`current`].
+pub fn identity() -> Option<Identity> {
+    *WRITER.get()?.identity.lock()
 }
 
 /// Reopens the audit file, if this process has one.
@@ -178,7 +190,8 @@ pub fn start(file: RotatingFile) {
 pub(crate) fn start_writer(destination: Destination) {
     let (started_ms, coverage) = (now_ms(), Coverage::default());
     let file = TrackedFile { destination, started_ms, coverage, is_loaded: false, is_saved: false, is_failing: false };
-    let writer = AuditWriter { buffer: Mutex::default(), not_empty: Condvar::new(), file: Mutex::new(file) };
+    let (buffer, identity) = Default::default();
+    let writer = AuditWriter { buffer, not_empty: Condvar::new(), file: Mutex::new(file), identity };
     if WRITER.set(writer).is_err() {
         return; // The writer has already been started.
     }
@@ -208,7 +221,9 @@ impl AuditWriter {
         if buffer.lines.is_empty() {
             return;
         }
-        if let Err(error) = file.append(&buffer) {
+        let written = file.append(&buffer);
+        *self.identity.lock() = file.coverage.identity;
+        if let Err(error) = written {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
             let is_logged = log::write_lines(&buffer.lines);
             if let Some(suppressed) = LIMIT.pass() {

@@ -2,6 +2,7 @@
 //! beside the log `NAME`.
 
 use std::fs::{File, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -27,12 +28,30 @@ pub struct Gap {
     pub reason: String,
 }
 
+/// Identifies a log to the SCM, which lets a search notice that the log has vanished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// A random number.
+    pub serial: u64,
+    /// When the log's first process started, in Unix milliseconds.
+    pub since_ms: u64,
+}
+
+impl Identity {
+    /// Creates the identity of a new log.
+    pub fn new(since_ms: u64) -> Self {
+        Self { serial: RandomState::new().hash_one(since_ms), since_ms }
+    }
+}
+
 /// What is known about the completeness of one audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Coverage {
-    /// The start of the first line that the log ever had. If its oldest file starts otherwise, files have been deleted. It is empty
-    /// if the log had been rotated before they were recorded, and `None` before the first record.
+    /// `None` before the first record, because an empty log can vanish without a loss.
+    pub identity: Option<Identity>,
+    /// The start of the first line that the log ever had. If its oldest file starts otherwise, files have been deleted.
+    /// It is empty if the log had been rotated before it had a coverage, and `None` before the first record.
     pub head: Option<String>,
     /// Whether a process may have records that are not in the log.
     is_open: bool,
@@ -51,7 +70,7 @@ impl Coverage {
             Self { gaps: vec![Gap { from_ms: 0, to_ms, reason }], ..Self::default() }
         });
         if std::mem::take(&mut coverage.is_open) {
-            let reason = "the role was killed, or sent its records to its process log".to_owned();
+            let reason = "the role was killed".to_owned();
             coverage.add(Gap { from_ms: written_ms.saturating_sub(WRITEBACK_MS), to_ms, reason });
         }
         if coverage.head.is_none() {
@@ -69,11 +88,6 @@ impl Coverage {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
         }
-    }
-
-    /// Records that this process sends its records elsewhere, if the log exists.
-    pub(crate) fn interrupt(log: &Path) -> io::Result<()> {
-        if log.is_file() { Self::read(log)?.save(log, true) } else { Ok(()) }
     }
 
     /// Adds a gap that is not older than the others.

@@ -16,7 +16,6 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, reload};
 
 use crate::audit_file::Destination;
-use crate::coverage::Coverage;
 use crate::default_audit::DefaultAuditFile;
 use crate::{RotatingFile, audit_file, json, parse_log_filter};
 
@@ -149,10 +148,6 @@ pub fn init_with(config: &LogSettings, default_audit: DefaultAudit) -> Result<()
             .map_err(|source| TelemetryError::Open { path: path.clone(), source })
     };
     let log_file = config.log_file.as_ref().map(open).transpose()?;
-    let interrupted = match &default_audit {
-        DefaultAudit::File(path) if config.audit_to_log && config.audit_file.is_none() => Coverage::interrupt(path),
-        _ => Ok(()),
-    };
     let audit = match (&config.audit_file, default_audit) {
         (Some(path), _) => Ok(Some(Destination::Configured(open(path)?))),
         (None, DefaultAudit::File(path)) if !config.audit_to_log => DefaultAuditFile::new(&path, config.rotated_files)
@@ -181,9 +176,6 @@ pub fn init_with(config: &LogSettings, default_audit: DefaultAudit) -> Result<()
     tracing::subscriber::set_global_default(builder.finish()).map_err(|_| TelemetryError::Twice)?;
     for warning in warnings {
         tracing::warn!("{warning}");
-    }
-    if let Err(error) = interrupted {
-        tracing::warn!(%error, "failed to record that the existing audit file will lack this run's records");
     }
     match audit {
         Ok(Some(destination)) => audit_file::start_writer(destination),

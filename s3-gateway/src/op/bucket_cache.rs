@@ -231,6 +231,12 @@ impl BucketCache {
         self.state.lock().entries.get(&*cache_key(volume, name)).map(|entry| entry.bucket.clone())
     }
 
+    /// Returns the bucket behind a cached link as `/VOLUME/BUCKET`, or else an empty string.
+    pub fn behind_link(&self, volume: &str, name: &str) -> String {
+        let path = |bucket: Arc<Bucket>| Some(format!("/{}/{}", bucket.source.as_ref()?.volume, bucket.name));
+        self.peek(volume, name).and_then(path).unwrap_or_default()
+    }
+
     /// Removes a bucket that has changed from the cache.
     pub fn invalidate(&self, volume: &str, name: &str) {
         let name = &*cache_key(volume, name);

@@ -9,10 +9,12 @@ use ozone_client::CallContext;
 use ozone_client::proto::{self, om::v1 as om};
 use ozone_common::Error;
 use ozone_common::limits::DELETE_KEYS_MAX;
+use ozone_common::telemetry::Paths;
 
 use super::Request;
 use super::authorize::Admission;
 use super::backend::Backend;
+use super::bucket_cache::BucketCache;
 use super::lock::requests_governance_bypass;
 use super::object::strict_text;
 use super::version::{DELETE_MARKER, put_version, version_of};
@@ -118,13 +120,16 @@ fn parse_entries(bytes: &[u8]) -> S3Result<(Vec<DeleteEntry>, bool)> {
 
 /// Audits each entry that has failed, by itself or with the whole request. The OM audits the entries that it deletes.
 fn audit_failures(
+    buckets: &BucketCache,
     request: &Request,
     entries: &[DeleteEntry],
     outcomes: &[Option<S3Result<om::KeyDeleted>>],
     of_request: Option<&S3Error>,
 ) -> S3Result<()> {
     let (volume, bucket) = (request.volume(), request.bucket()?);
-    let mut records = audit::records(request.identity.signer(), request.op.name(), &request.id, request.peer.client);
+    let behind_link = buckets.behind_link(volume, bucket.as_str());
+    let (signer, paths) = (request.identity.signer(), Paths { bucket: &behind_link, ..Paths::default() });
+    let mut records = audit::records_with_paths(signer, request.op.name(), &request.id, request.peer.client, paths);
     for (entry, outcome) in entries.iter().zip(outcomes) {
         if let Some(error) = outcome.as_ref().map_or(of_request, |outcome| outcome.as_ref().err()) {
             let resource = format!("/{volume}/{bucket}/{}", String::from_utf8_lossy(&entry.key));
@@ -298,7 +303,7 @@ impl<B: Backend> ObjectService<B> {
         let (entries, quiet) = parse_entries(&document)?;
         let mut outcomes = Vec::from_iter(entries.iter().map(|_| None));
         let result = self.delete_entries(&mut request, &entries, &mut outcomes).await;
-        audit_failures(&request, &entries, &outcomes, result.as_ref().err())?;
+        audit_failures(&self.shared.bucket_cache, &request, &entries, &outcomes, result.as_ref().err())?;
         result?;
         Ok(Response::xml(xml::document("DeleteResult", |out| {
             for (entry, outcome) in entries.iter().zip(outcomes.iter().flatten()) {

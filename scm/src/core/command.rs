@@ -141,6 +141,8 @@ pub enum Command {
     },
     /// Stores or deletes the records of hosts, each given with its name.
     SetHosts(Vec<(String, Option<crate::tables::host::Host>)>),
+    /// Stores or deletes the records of audit logs, each given with its name.
+    SetAuditLogs(Vec<(String, Option<crate::tables::audit_log::AuditLog>)>),
     /// Hides a datanode from admins until it registers again.
     RemoveNode {
         /// The datanode to remove.

@@ -110,6 +110,7 @@ pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcom
         command,
         Command::RecordHistory { .. }
             | Command::SetHosts(_)
+            | Command::SetAuditLogs(_)
             | Command::Marks(_)
             | Command::StoreSettings { .. }
             | Command::RegisterNode { .. }
@@ -171,7 +172,8 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
         Command::RecordHistory { transitions, sample } => history::record(view, stamp, transitions, sample),
-        Command::SetHosts(hosts) => Ok(node::set_hosts(hosts)),
+        Command::SetHosts(hosts) => Ok(node::set_rows(hosts)),
+        Command::SetAuditLogs(logs) => Ok(node::set_rows(logs)),
         Command::RemoveNode { node } => Ok(node::remove(stamp, node)),
         Command::StoreSettings { settings } => settings::store(view, stamp, settings),
         Command::RegisterNode { node } => node::register(view, stamp, node),

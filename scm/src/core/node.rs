@@ -10,8 +10,8 @@ use ozone_consensus::executor::Stamp;
 use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply};
+use crate::tables::audit_log::{self, AuditLog};
 use crate::tables::container::{self, Container, ContainerState, Phase};
-use crate::tables::host::Host;
 use crate::tables::node::{self, Node, Removal};
 use crate::tables::operational_state::{self, OperationalState};
 use crate::tables::packing::{self, Packing};
@@ -31,12 +31,12 @@ pub(super) fn set_operational_state(
     Ok(Outcome::success(rows, Reply::Empty))
 }
 
-pub(super) fn set_hosts(hosts: Vec<(String, Option<Host>)>) -> Outcome {
+pub(super) fn set_rows<R: NamedRow>(changes: Vec<(String, Option<R>)>) -> Outcome {
     let mut rows = Batch::new();
-    for (name, host) in hosts {
-        match host {
-            Some(host) => host.put(&mut rows, &name),
-            None => Host::delete(&mut rows, &name),
+    for (name, row) in changes {
+        match row {
+            Some(row) => row.put(&mut rows, &name),
+            None => R::delete(&mut rows, &name),
         }
     }
     Outcome::success(rows, Reply::Empty)
@@ -81,6 +81,11 @@ pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<
     let mut closed = Vec::new();
     if before.as_ref() != Some(&node) {
         node.put(&mut rows);
+    }
+    // Only a new cluster has no datanode, and the SCM learns of all its audit logs.
+    let may_be_first = stamp.layout >= audit_log::FIRST_LAYOUT && AuditLog::get(view, audit_log::UNKNOWN)?.is_none();
+    if may_be_first && node::all(view)?.is_empty() {
+        AuditLog::unknown_until(0).put(&mut rows, audit_log::UNKNOWN);
     }
     if node::is_removed(view, node.id)? {
         Removal::delete(&mut rows, &node.id.to_string());

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use ozone_common::Result;
 use ozone_common::id::DatanodeId;
 use ozone_rpc::pki::{CertificateRole, Subject};
@@ -28,6 +29,7 @@ pub(crate) use self::certificates::{has_running_sibling, left_without};
 use self::reconcile::Facts;
 use crate::core::Command;
 use crate::scm::{Scm, storage_error};
+use crate::status::audit_logs;
 use crate::tables::host::Host;
 use crate::tables::node::{self, Node};
 use crate::tables::security::{Holder, NamedRow, Revocation};
@@ -183,7 +185,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if scm.leadership.current().is_some() {
-                recording.step(update(&scm, |_| {})).await;
+                recording.step(update(&scm, |_| {}).and_then(|()| audit_logs::record(&scm))).await;
             } else {
                 recording.stand_by();
             }

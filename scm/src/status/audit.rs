@@ -10,11 +10,13 @@ use std::time::Duration;
 use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode, Result, RetryClass};
 use ozone_proto::scm::v1::{
-    AnswerAudit, AuditAnswer, AuditQueries, AuditRole, AuditRoleList, AuditRoleState, NumberedAuditQuery, QueryAudit,
+    AnswerAudit, AuditAnswer, AuditQueries, AuditRole, AuditRoleList, AuditRoleState, ListAuditRoles,
+    NumberedAuditQuery, QueryAudit,
 };
 use ozone_rpc::session::Peer;
 use tokio::sync::{Notify, oneshot};
 
+use super::audit_logs;
 use crate::hosts;
 use crate::scm::Scm;
 
@@ -54,9 +56,17 @@ impl Relay {
     }
 }
 
-/// Lists the roles that serve their logs, and those that the hosts should have besides.
-pub(crate) async fn list_roles(scm: &Scm) -> Result<AuditRoleList> {
+/// Lists the roles, and the logs that they no longer write.
+pub(crate) async fn list_roles(scm: &Scm, request: ListAuditRoles) -> Result<AuditRoleList> {
     scm.log.read_barrier().await?;
+    let roles = roles(scm)?;
+    let (ended, unknown_until_ms) = audit_logs::ended(scm, &roles, request.since_ms)?;
+    Ok(AuditRoleList { roles, ended, unknown_until_ms })
+}
+
+/// Returns the roles that serve their logs, and those that the hosts should have besides. The caller must have passed a
+/// read barrier.
+pub(super) fn roles(scm: &Scm) -> Result<Vec<AuditRole>> {
     let hosts = hosts::list::all(scm)?;
     let now = scm.env.clock.boot();
     let mut roles = Vec::new();
@@ -92,7 +102,7 @@ pub(crate) async fn list_roles(scm: &Scm) -> Result<AuditRoleList> {
             }
         }
     }
-    Ok(AuditRoleList { roles })
+    Ok(roles)
 }
 
 /// Passes a query to its role, and waits for the answer.

@@ -5,6 +5,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod audit;
+pub(crate) mod audit_logs;
 mod backups;
 mod events;
 pub(crate) mod overview;

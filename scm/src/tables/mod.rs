@@ -4,6 +4,7 @@
 //! Values are protobuf messages that are separate from the wire messages, so that rows of older versions stay readable.
 //! Keys are big-endian, so that byte order equals numeric order.
 
+pub mod audit_log;
 pub mod container;
 pub mod container_mark;
 pub mod deleted_block;

@@ -115,7 +115,8 @@ impl Log {
 
     /// Describes the log with its gaps.
     pub fn describe(&self, now_ms: u64) -> io::Result<AuditLog> {
-        let Coverage { head, gaps, .. } = self.own.clone().unwrap_or_else(|| Coverage::load(&self.path, None));
+        let Coverage { identity, head, gaps, .. } =
+            self.own.clone().unwrap_or_else(|| Coverage::load(&self.path, None));
         let mut gaps: Vec<_> =
             gaps.into_iter().map(|Gap { from_ms, to_ms, reason }| AuditGap { from_ms, to_ms, reason }).collect();
         let files = scan::open_files(&self.path)?;
@@ -132,6 +133,7 @@ impl Log {
         for [older, newer] in files.array_windows().filter(|[older, newer]| older.number > newer.number + 1) {
             deleted(older.written_ms, Some(newer))?;
         }
-        Ok(AuditLog { id: self.id.clone(), path: self.path.display().to_string(), is_own: self.own.is_some(), gaps })
+        let (path, serial) = (self.path.display().to_string(), identity.map_or(0, |identity| identity.serial));
+        Ok(AuditLog { id: self.id.clone(), path, is_own: self.own.is_some(), gaps, serial })
     }
 }

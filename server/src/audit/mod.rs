@@ -16,9 +16,13 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use ozone_client::CallContext;
-use ozone_client::proto::scm::v1::{AnswerAudit, AuditAnswer, NumberedAuditQuery, PollAudit, ReadAuditLog};
+use ozone_client::proto::scm::v1::{
+    AnswerAudit, AuditAnswer, AuditLogInUse, NumberedAuditQuery, PollAudit, ReadAuditLog,
+};
 use ozone_client::scm::Scm;
 use ozone_common::env::Env;
+use ozone_common::telemetry::audit_file;
+use ozone_common::telemetry::coverage::Identity;
 use ozone_common::{Error, ErrorCode};
 
 pub(crate) use self::logs::Places;
@@ -30,8 +34,20 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// LIMIT: maximum number of queries that a role answers at once.
 const QUERIES_MAX: usize = 4;
 
+/// Returns a function that tells where the records of a role go.
+pub(crate) fn reporter(started_ms: u64) -> impl Fn() -> Option<AuditLogInUse> {
+    let of_process_log = Identity::new(started_ms);
+    move || {
+        let has_no_file = !audit_file::exists();
+        let Identity { serial, since_ms } = if has_no_file { of_process_log } else { audit_file::identity()? };
+        Some(AuditLogInUse { serial, since_ms, has_no_file })
+    }
+}
+
 /// Answers queries until the future is dropped. `scm` must be the session on which the role reports its activity.
 pub(crate) async fn serve(scm: Scm, places: Places, env: Env) {
+    // This loads the identity of an existing log, which the role thus reports before its next record.
+    drop(tokio::task::spawn_blocking(audit_file::current).await);
     let (scm, places, env) = (&scm, &Arc::new(places), &env);
     let context = || CallContext::new("audit", None, TIMEOUT);
     let poll = move |()| async move {

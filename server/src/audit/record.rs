@@ -25,16 +25,25 @@ pub(super) fn time_of(line: &[u8]) -> Option<u64> {
     parse_iso_8601(&[str::from_utf8(stamp_of(line)?).ok()?, "Z"].concat())
 }
 
+/// The record of a line.
+#[derive(Debug, PartialEq)]
+pub(super) struct Parsed {
+    pub record: AuditRecord,
+    /// Whether release 0.3.0 wrote it, whose S3 gateway gave the URL's path as the resource.
+    pub is_of_0_3: bool,
+}
+
 /// Parses a line. Returns `None` if it is malformed or incomplete.
-pub(super) fn parse(line: &[u8]) -> Option<AuditRecord> {
+pub(super) fn parse(line: &[u8]) -> Option<Parsed> {
     let text = str::from_utf8(line).ok()?.trim_end_matches('\n');
     let mut fields = match text.starts_with('{') {
         true => serde_json::from_str::<JsonLine>(text).ok()?.fields.0,
         false => text_fields(text.split_once(' ')?.1)?,
     };
+    let is_of_0_3 = !fields.iter().any(|field| field.name == "access_key");
     fields.retain(|field| !field.value.is_empty());
     let is_whole = fields.iter().filter(|field| field.name == "result").count() == 1;
-    Some(AuditRecord { time_ms: time_of(line).filter(|_| is_whole)?, fields })
+    Some(Parsed { record: AuditRecord { time_ms: time_of(line).filter(|_| is_whole)?, fields }, is_of_0_3 })
 }
 
 fn text_fields(mut rest: &str) -> Option<Vec<AuditField>> {

@@ -175,9 +175,9 @@ impl Scan<'_> {
                 continue;
             }
             match record::parse(&line) {
-                Some(record) if self.matcher.matches(&record) => {
+                Some(parsed) if self.matcher.matches(&parsed) => {
                     self.room = self.room.saturating_sub(length as u32);
-                    self.page.records.push(record);
+                    self.page.records.push(parsed.record);
                 }
                 Some(_) => {}
                 None => self.note_unreadable(record::time_of(&latest), file),

@@ -7,7 +7,7 @@ use ozone_scm::tables::container::{self, ContainerState};
 use ozone_scm::tables::history::{self, Numbered};
 use ozone_scm::tables::security::{self, NamedRow};
 use ozone_scm::tables::{
-    container_mark, deleted_block, host, node, operational_state, packing, sequence, settings, switch,
+    audit_log, container_mark, deleted_block, host, node, operational_state, packing, sequence, settings, switch,
 };
 use prost::Message;
 use serde_json::{Value, json};
@@ -23,6 +23,7 @@ rows! {
     node::Node { id host data_port http_port version registered_ms }
     host::Host { roles certificates aliases is_replacing replaced was_manager }
     host::ExpectedRole { service address certificate down_since_ms is_supervised is_ephemeral }
+    audit_log::AuditLog { serial host service since_ms ended_ms has_no_file }
     deleted_block::Deletion { transaction containers }
     deleted_block::Range { first count }
     packing::Packing { container packed next is_written excluded_through deleted deleted_since_ms }
@@ -103,6 +104,7 @@ fn decode_sequence(key: &[u8], value: &[u8]) -> Decoded {
         _ if starts_with(security::Token::PREFIX) => message::<security::Token>(value),
         _ if starts_with(security::Binding::PREFIX) => message::<security::Binding>(value),
         _ if starts_with(host::Host::PREFIX) => message::<host::Host>(value),
+        _ if starts_with(audit_log::AuditLog::PREFIX) => message::<audit_log::AuditLog>(value),
         _ if starts_with(history::CONDITION_PREFIX) => message::<history::Condition>(value),
         _ if starts_with(history::Event::PREFIX) => message::<history::Event>(value),
         _ if starts_with(history::Sample::PREFIX) => message::<history::Sample>(value),

@@ -8,8 +8,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use ozone_client::proto::scm::v1::{
-    AuditAnswer, AuditCursor, AuditFilter, AuditGap, AuditLog, AuditRecord, AuditRole, AuditRoleState, ListAuditRoles,
-    QueryAudit, ReadAuditLog,
+    AuditAnswer, AuditCursor, AuditFilter, AuditGap, AuditLog, AuditRecord, AuditRole, AuditRoleList, AuditRoleState,
+    EndedAuditLog, ListAuditRoles, QueryAudit, ReadAuditLog,
 };
 use ozone_common::{Error, ErrorCode};
 use tokio::time::Instant;
@@ -34,7 +34,6 @@ pub(super) struct Log {
     pub cursor: Option<AuditCursor>,
     /// Whether the cursor was at the log's end when the search began. Its host's clock then does not matter.
     pub starts_at_end: bool,
-    is_scm: bool,
 }
 
 /// A search, which can be continued.
@@ -54,12 +53,12 @@ impl<'a> Search<'a> {
     /// Finds the logs. With `starts_now`, the search skips the records that they have.
     pub async fn find_logs(&mut self, starts_now: bool) -> Result<()> {
         let deadline = Instant::now() + SETTLE_TIME;
-        let mut roles = self.roles().await?;
-        while Instant::now() < deadline && roles.iter().any(|role| role.state() == AuditRoleState::Silent) {
+        let mut list = self.roles().await?;
+        while Instant::now() < deadline && list.roles.iter().any(|role| role.state() == AuditRoleState::Silent) {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            roles = self.roles().await?;
+            list = self.roles().await?;
         }
-        self.update(roles).await;
+        self.update(list).await;
         let connection = self.connection;
         let skip = async |log: &mut Log| {
             let read = ReadAuditLog { log: log.id.clone(), skip_to_end: true, ..ReadAuditLog::default() };
@@ -75,7 +74,7 @@ impl<'a> Search<'a> {
     /// Finds the logs again, for a search that continues whatever fails.
     pub async fn find_more_logs(&mut self) {
         match self.roles().await {
-            Ok(roles) => self.update(roles).await,
+            Ok(list) => self.update(list).await,
             Err(error) => {
                 self.logs.iter_mut().for_each(|log| log.role.clear());
                 self.problems.insert(format!("the SCM does not answer ({error}); trying again"));
@@ -84,25 +83,25 @@ impl<'a> Search<'a> {
     }
 
     /// Lists the roles. An OM or an SCM is expected even if the SCM has not heard of one yet.
-    async fn roles(&self) -> Result<Vec<AuditRole>, Error> {
-        let listed =
-            self.connection.client.scm()?.list_audit_roles(&self.connection.context(), ListAuditRoles {}).await;
+    async fn roles(&self) -> Result<AuditRoleList, Error> {
+        let request = ListAuditRoles { since_ms: self.filter.since_ms };
+        let listed = self.connection.client.scm()?.list_audit_roles(&self.connection.context(), request).await;
         let explain = |error: Error| match error.code {
             ErrorCode::NotSupported => error.context("the SCM leader runs a release that cannot search audit logs"),
             _ => error,
         };
-        let mut roles = listed.map_err(explain)?.roles;
+        let mut list = listed.map_err(explain)?;
         for service in ["om", "scm"] {
-            if !roles.iter().any(|role| role.service == service) {
+            if !list.roles.iter().any(|role| role.service == service) {
                 let (host, state) = ("an unknown host".to_owned(), AuditRoleState::Silent.into());
-                roles.push(AuditRole { host, service: service.to_owned(), state, id: Bytes::new() });
+                list.roles.push(AuditRole { host, service: service.to_owned(), state, id: Bytes::new() });
             }
         }
-        Ok(roles)
+        Ok(list)
     }
 
     /// Asks the roles for their logs, and keeps the positions in those that are known.
-    async fn update(&mut self, roles: Vec<AuditRole>) {
+    async fn update(&mut self, AuditRoleList { roles, ended, unknown_until_ms }: AuditRoleList) {
         let connection = self.connection;
         let list = async |role: AuditRole| {
             let answer = match role.state() {
@@ -121,8 +120,8 @@ impl<'a> Search<'a> {
                 lacking.entry((role.host.clone(), problem)).or_default().insert(role.service.clone());
             }
             for log in logs {
-                // The writer knows all gaps. Of the roles that share a process, the SCM is the one that matters.
-                if offers.get(&log.id).is_none_or(|(_, other)| log.is_own && (!other.is_own || role.service == "scm")) {
+                // Only the writer knows all gaps.
+                if log.is_own || !offers.contains_key(&log.id) {
                     offers.insert(log.id.clone(), (role.clone(), log));
                 }
             }
@@ -130,37 +129,20 @@ impl<'a> Search<'a> {
         for ((host, problem), services) in lacking {
             self.problems.insert(format!("{host}: {}: {problem}", Vec::from_iter(services).join(", ")));
         }
+        let offered = BTreeSet::from_iter(offers.values().map(|(_, log)| log.serial));
+        let vanished = ended.iter().filter(|log| !offered.contains(&log.serial));
+        self.problems.extend(vanished.filter_map(|log| describe_vanished(log, &self.filter)));
+        self.problems.extend(describe_unknown(unknown_until_ms, &self.filter));
         self.logs.iter_mut().for_each(|log| log.role.clear());
         for (id, (role, offer)) in offers {
             // A reboot changes the ID.
             let is_same = |log: &Log| log.role.is_empty() && log.host == role.host && log.path == offer.path;
             let known = self.logs.iter().position(|log| log.id == id).or_else(|| self.logs.iter().position(is_same));
             let Log { cursor, starts_at_end, .. } = known.map(|index| self.logs.swap_remove(index)).unwrap_or_default();
-            let is_scm = role.service == "scm" && offer.is_own;
-            let log = Log { id, host: role.host, path: offer.path, role: role.id, cursor, starts_at_end, is_scm };
+            let log = Log { id, host: role.host, path: offer.path, role: role.id, cursor, starts_at_end };
             self.problems.extend(offer.gaps.iter().filter_map(|gap| describe_gap(&log, gap, &self.filter)));
             self.logs.push(log);
         }
-    }
-
-    /// Reports the hosts that have left the cluster with their logs since the start of the period.
-    pub async fn find_removed_hosts(&mut self) -> Result<()> {
-        let operations = vec!["CHANGE_HOST".to_owned()];
-        let filter = AuditFilter { operations, since_ms: self.filter.since_ms, ..AuditFilter::default() };
-        let mut logs: Vec<Log> = self.logs.iter().filter(|log| log.is_scm).cloned().collect();
-        let mut removed = BTreeMap::new();
-        let note = |_: &str, record: AuditRecord| {
-            let field = |name| record.fields.iter().find(|field| field.name == name).map_or("", |it| &it.value);
-            if field("result") == "SUCCESS" && !field("resource").ends_with("(dry run)") {
-                removed.insert(field("resource").split(' ').next().unwrap_or_default().to_owned(), record.time_ms);
-            }
-            Ok(())
-        };
-        self.problems.extend(merge::read(self.connection, &mut logs, &filter, note).await?);
-        self.problems.extend(removed.into_iter().map(|(host, ms)| {
-            format!("{host}: records up to {} may be missing: roles were removed or replaced then", render::time(ms))
-        }));
-        Ok(())
     }
 
     /// Passes the records up to the end of each log to `emit`, in time order and each with its host.
@@ -179,10 +161,31 @@ pub(super) async fn query(
     connection.client.scm()?.query_audit(&connection.context(), QueryAudit { role: role.clone(), read }).await
 }
 
-/// Describes a gap, if it overlaps the filter's period.
+/// Describes a gap of a log, if it overlaps the filter's period.
 pub(super) fn describe_gap(log: &Log, gap: &AuditGap, filter: &AuditFilter) -> Option<String> {
-    let overlaps = gap.to_ms > filter.since_ms && filter.until_ms.is_none_or(|until_ms| gap.from_ms <= until_ms);
-    let from = if gap.from_ms == 0 { String::new() } else { format!(" from {}", render::time(gap.from_ms)) };
-    let (Log { host, path, .. }, to) = (log, render::time(gap.to_ms));
-    overlaps.then(|| format!("{host}: {path}: records{from} up to {to} may be missing: {}", gap.reason))
+    describe(&format!("{}: {}", log.host, log.path), (gap.from_ms, gap.to_ms), &gap.reason, filter)
+}
+
+/// Describes a log that no role offers, if it overlaps the filter's period.
+fn describe_vanished(log: &EndedAuditLog, filter: &AuditFilter) -> Option<String> {
+    let reason = match log.has_no_file {
+        true => "the role sent its records to its process log",
+        false => "no role has their file, which was deleted or moved, or has left with its disk or host",
+    };
+    describe(&format!("{}: {}", log.host, log.service), (log.since_ms, log.ended_ms), reason, filter)
+}
+
+/// Describes the time for which the SCM cannot tell whether a log has vanished, if it overlaps the filter's period.
+fn describe_unknown(until_ms: u64, filter: &AuditFilter) -> Option<String> {
+    if until_ms == u64::MAX {
+        return Some("all hosts: a missing log goes unnoticed until the upgrade is finalized".to_owned());
+    }
+    let reason = "the SCM has no list of that time's logs, normally because release 0.3.0 kept none";
+    describe("all hosts", (0, until_ms), reason, filter)
+}
+
+fn describe(subject: &str, (from_ms, to_ms): (u64, u64), reason: &str, filter: &AuditFilter) -> Option<String> {
+    let overlaps = to_ms > filter.since_ms && filter.until_ms.is_none_or(|until_ms| from_ms <= until_ms);
+    let from = if from_ms == 0 { String::new() } else { format!(" from {}", render::time(from_ms)) };
+    overlaps.then(|| format!("{subject}: records{from} up to {} may be missing: {reason}", render::time(to_ms)))
 }
