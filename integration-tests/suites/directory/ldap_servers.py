@@ -104,6 +104,13 @@ class LdapServer:
     def group_dn(self, name):
         return f"cn={name},{GROUPS}"
 
+    def accepts(self, name, password):
+        """Returns whether a user's bind succeeds."""
+        login = ["-x", "-H", self.url, "-D", self.user_dn(name), "-w", password]
+        result = attempt([self.openldap / "usr/bin" / self.probe[0], *login, *self.probe[1:]], self.variables)
+        assert result.returncode in (0, INVALID_CREDENTIALS), result.stderr
+        return result.returncode == 0
+
     def add_group(self, name, *members):
         """Adds a group with the given entries as its members. OpenLDAP allows no empty group."""
         self.add(self.group_dn(name), objectClass=self.group_class, cn=name, member=[self.admin_dn, *members])
@@ -169,6 +176,8 @@ class Slapd(LdapServer):
     FAILURES_MAX = 3
     admin_dn, user_attribute, group_class, default_groups = f"cn=admin,{BASE}", "uid", "groupOfNames", []
     states = {"disabled": ("pwdAccountLockedTime", "000001010000Z"), "expired": ("shadowExpire", "1")}
+    # A client that succeeds after any successful bind.
+    probe = ["ldapwhoami"]
 
     def __init__(self, directory, _cleanup, address="127.0.0.1"):
         super().__init__(directory, address, free_ports(2))
@@ -191,13 +200,6 @@ class Slapd(LdapServer):
     def user_dn(self, name):
         return f"uid={name},{PEOPLE}"
 
-    def accepts(self, name, password):
-        """Returns whether a user's bind succeeds."""
-        login = ["-x", "-H", self.url, "-D", self.user_dn(name), "-w", password]
-        result = attempt([self.openldap / "usr/bin/ldapwhoami", *login], self.variables)
-        assert result.returncode in (0, INVALID_CREDENTIALS), result.stderr
-        return result.returncode == 0
-
     def set(self, name, attribute, value):
         """Replaces the values of a user's attribute, even of an operational one. An empty list removes it."""
         self.modify(self.user_dn(name), "replace", attribute, value, "-e", "relax")
@@ -206,6 +208,9 @@ class Slapd(LdapServer):
         """Sets a password that the user need not change. That also ends a lock."""
         self.set(name, "userPassword", password)
         self.set(name, "pwdReset", [])
+
+    def enable(self, name):
+        self.set(name, "pwdAccountLockedTime", [])
 
     def values(self, name, attribute):
         found = output(self.client("ldapsearch", "-LLL", "-b", self.user_dn(name), attribute))
@@ -225,6 +230,7 @@ class Samba(LdapServer):
     # The primary group, and the built-in group that contains it.
     default_groups = ["Domain Users", "Users"]
     states = {"disabled": ("userAccountControl", "514"), "expired": ("accountExpires", "130000000000000000")}
+    probe = ["ldapsearch", "-b", "", "-s", "base"]
 
     def __init__(self, directory, cleanup):
         # Samba's ports are fixed, so each server has its own address.
@@ -260,3 +266,9 @@ class Samba(LdapServer):
         dn, quoted = self.user_dn(name), f'"{password}"'.encode("utf-16-le")
         self.add(dn, objectClass="user", sAMAccountName=name, unicodePwd=quoted, userAccountControl="512")
         return dn
+
+    def enable(self, name):
+        self.modify(self.user_dn(name), "replace", "userAccountControl", "512")
+
+    def set_password(self, name, password):
+        self.modify(self.user_dn(name), "replace", "unicodePwd", f'"{password}"'.encode("utf-16-le"))

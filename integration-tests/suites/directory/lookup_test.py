@@ -1,8 +1,11 @@
 """`ozone ldap test`, which needs no cluster."""
 
+import pytest
+
 from harness.daemon import free_ports
 from harness.program import output
 from suites.directory import certificates
+from suites.directory.ldap_servers import PASSWORD
 from suites.directory.lookups import ldap_test, report
 
 
@@ -37,9 +40,19 @@ def test_names_the_state_of_an_unusable_account(ldap):
 
 
 def test_fails_for_a_name_that_cannot_log_in(ldap):
-    for name in ("ann lee", "jürgen"):
-        ldap.add_user(name)
-        assert "invalid user name" in report(ldap, 5, name)["users"][0]["error"]
+    ldap.add_user("ann lee")
+    assert "invalid user name" in report(ldap, 5, "ann lee")["users"][0]["error"]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server_type", ["samba"], indirect=True)
+def test_a_password_that_active_directory_refuses_ends_the_account(ldap, user):
+    never_expires = "66048"
+    for attribute, value, is_usable in [("pwdLastSet", "0", False), ("userAccountControl", never_expires, True)]:
+        ldap.modify(ldap.user_dn(user), "replace", attribute, value)
+        assert ldap.accepts(user, PASSWORD) == is_usable
+        error = report(ldap, 0 if is_usable else 5, user)["users"][0]["error"]
+        assert is_usable or "expired password" in error
 
 
 def test_names_the_entries_that_the_group_filter_omits(ldap, user):

@@ -93,6 +93,13 @@ def test_wrong_passwords_are_no_lock_if_the_policy_has_no_lockout(slapd):
     assert "set om.ldap.default_policy" in report(slapd, 5)["servers"][0]["error"]
 
 
+def test_an_admins_lock_counts_if_the_unknown_default_may_enforce_it(slapd):
+    slapd.add_policy(f"cn=lenient,{BASE}", pwdLockout="FALSE")
+    slapd.add_user("ann")
+    slapd.set("ann", "pwdAccountLockedTime", LONG_AGO)
+    assert state(slapd, "ann").endswith("is disabled") and not slapd.accepts("ann", PASSWORD)
+
+
 def test_a_policy_that_ends_accounts_needs_the_setting_of_the_default(slapd):
     slapd.modify(DEFAULT_POLICY, "add", "pwdMaxAge", "86400")
     assert "set om.ldap.default_policy" in report(slapd, 5)["servers"][0]["error"]

@@ -99,6 +99,12 @@ impl Connection {
         Ok(entries.pop().map(|entry| SearchEntry::construct(entry).into()))
     }
 
+    /// Returns whether an entry certainly has no value of an attribute. If the attribute is hidden, neither a filter
+    /// for it nor the opposite matches.
+    pub async fn proves_absence(&self, dn: &str, attribute: &str) -> Result<bool, Error> {
+        Ok(self.read(dn, &format!("(!({attribute}=*))"), &["1.1"]).await?.is_some())
+    }
+
     pub async fn require_entry(&self, dn: &str) -> Result<(), Error> {
         // This name stands for no attribute.
         let SearchResult(entries, result) = self.send_search(Scope::Base, dn, "(objectClass=*)", &["1.1"]).await?;

@@ -25,7 +25,7 @@ pub(crate) struct Groups<'a> {
 /// Returns the alternatives of a filter for the groups that list one of the entries `dns`.
 pub(crate) fn has_member(session: &Session, dns: &[String]) -> String {
     let any = |attribute: &str| String::from_iter(dns.iter().map(|dn| format!("({attribute}={})", ldap_escape(dn))));
-    format!("{}(&{}(|{}))", any("member"), session.unique_member_classes, any("uniqueMember"))
+    format!("{}(&{}(|{}))", any("member"), session.schema.unique_member_classes, any("uniqueMember"))
 }
 
 impl Groups<'_> {

@@ -6,9 +6,9 @@
 use ozone_common::Error;
 
 use crate::connection::Connection;
-use crate::entry::Entry;
+use crate::entry::{Entry, PASSWORD_EXPIRED};
 use crate::server::Session;
-use crate::{Settings, failed};
+use crate::{Settings, dirsrv, failed};
 
 /// The value of `default_policy` for a server without one.
 const NO_POLICY: &str = "none";
@@ -32,6 +32,14 @@ pub(crate) struct Check<'a> {
     pub now_s: i64,
 }
 
+/// Returns the policy of the entries that name none. It is [`NO_POLICY`], or empty if it is unknown.
+fn default_policy<'a>(session: &Session, settings: &'a Settings) -> &'a str {
+    match settings.default_policy.as_str() {
+        "" if session.schema.names_default_policy => NO_POLICY,
+        setting => setting,
+    }
+}
+
 /// Returns a limit of a policy, unless it has none.
 fn limit(policy: &Entry, attribute: &str) -> Result<Option<i64>, Error> {
     Ok(policy.number(attribute)?.filter(|limit| *limit > 0))
@@ -49,18 +57,19 @@ impl Check<'_> {
         if states.iter().all(|attribute| self.user.texts(attribute).next().is_none()) {
             return Ok(None);
         }
-        let dn = self.user.texts("pwdPolicySubentry").next().unwrap_or(&self.settings.default_policy);
+        let dn = self.user.texts("pwdPolicySubentry").next().unwrap_or(default_policy(self.session, self.settings));
         let policy = match dn {
             "" | NO_POLICY => None,
             dn => self.session.connection.read(dn, &format!("(objectClass={CLASS})"), ATTRIBUTES).await?,
         };
-        // Without a readable policy, a lock counts until it is removed, unless the default may have left it.
+        // Without a readable policy, a lock counts until it is removed, unless no policy that may apply enforces locks.
         let Some(policy) = policy else {
-            let is_locked = self.is_locked(None).await?;
-            let is_doubtful = is_locked
-                && dn.is_empty()
-                && find_policies(&self.session.connection, self.settings).await?.iter().any(leaves_false_locks);
-            return Ok((is_locked && !is_doubtful).then_some("disabled"));
+            let mut is_locked = self.is_locked(None).await?;
+            if is_locked && dn.is_empty() {
+                let policies = find_policies(&self.session.connection, self.settings).await?;
+                is_locked = policies.is_empty() || policies.iter().any(|policy| policy.is_true("pwdLockout"));
+            }
+            return Ok(is_locked.then_some("disabled"));
         };
         let locks = policy.is_true("pwdLockout");
         Ok(if locks && self.is_locked(limit(&policy, "pwdLockoutDuration")?).await? {
@@ -68,7 +77,7 @@ impl Check<'_> {
         } else if locks && self.is_idle(&policy)? {
             Some("locked, because its last login is too long ago")
         } else {
-            self.has_expired(&policy)?.then_some("unusable until its expired password is changed")
+            self.has_expired(&policy)?.then_some(PASSWORD_EXPIRED)
         })
     }
 
@@ -87,8 +96,7 @@ impl Check<'_> {
         if !failures_ms.is_empty() {
             return Ok(failures_ms.iter().all(|ms| ms.div_euclid(1000) != locked_s));
         }
-        // The failures may be hidden, and then neither this filter nor its opposite matches.
-        Ok(self.session.connection.read(self.user.dn(), "(!(pwdFailureTime=*))", &["1.1"]).await?.is_some())
+        self.session.connection.proves_absence(self.user.dn(), "pwdFailureTime").await
     }
 
     fn is_idle(&self, policy: &Entry) -> Result<bool, Error> {
@@ -116,10 +124,11 @@ impl Check<'_> {
 
 /// Fails if the default policy is unreadable, or is not set although it may matter. Only the server's own
 /// configuration says which policy is the default.
-pub(crate) async fn check_default(connection: &Connection, settings: &Settings) -> Result<(), Error> {
-    let filter = format!("(objectClass={CLASS})");
-    match settings.default_policy.as_str() {
+pub(crate) async fn check_default(session: &Session, settings: &Settings) -> Result<(), Error> {
+    let (connection, filter) = (&session.connection, format!("(objectClass={CLASS})"));
+    match default_policy(session, settings) {
         NO_POLICY => return Ok(()),
+        "" if session.schema.is_of_389 => return dirsrv::check_expiry_is_visible(connection, settings).await,
         "" => {}
         dn if connection.read(dn, &filter, &["1.1"]).await?.is_some() => return Ok(()),
         dn => return Err(failed(format_args!("om.ldap.default_policy: `{dn}` is no policy that bind_dn may read"))),
@@ -127,8 +136,8 @@ pub(crate) async fn check_default(connection: &Connection, settings: &Settings) 
     for policy in find_policies(connection, settings).await? {
         if limit(&policy, "pwdMaxAge")?.or(limit(&policy, "pwdMaxIdle")?).is_some() || leaves_false_locks(&policy) {
             return Err(failed(format_args!(
-                "the password policy `{}` decides which accounts have ended, but their keys may keep working; set \
-                 om.ldap.default_policy to the server's ppolicy_default, or to `{NO_POLICY}`",
+                "the password policy `{}` decides which accounts have ended, but the OM cannot tell whether it \
+                 applies; set om.ldap.default_policy to the server's ppolicy_default, or to `{NO_POLICY}`",
                 policy.dn()
             )));
         }

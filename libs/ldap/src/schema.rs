@@ -1,24 +1,46 @@
-//! Finds in a server's schema the classes of entries that can have `uniqueMember` (RFC 4512, section 4).
-//!
-//! OpenLDAP and Active Directory have no index for that attribute by default, so a filter that names it makes them read
-//! every group. Together with its classes, it makes them read only the groups that can have it.
+//! Reads a server's schema (RFC 4512, section 4).
 
 use ldap3::ldap_escape;
 use ozone_common::Error;
 
 use crate::connection::Connection;
 
-/// The classes that can have the attribute although their definitions do not name it. The second is a dynamic group.
+/// The classes that can have `uniqueMember` although their definitions do not name it. The second is a dynamic group.
 const OPEN_CLASSES: [&str; 2] = ["extensibleObject", "groupOfURLs"];
 
-/// Returns a filter that every entry with `uniqueMember` matches. It is empty if the server hides its schema.
-pub(crate) async fn unique_member_classes(connection: &Connection) -> Result<String, Error> {
-    let root = connection.read("", "(objectClass=*)", &["subschemaSubentry"]).await?;
-    let Some(dn) = root.as_ref().and_then(|root| root.texts("subschemaSubentry").next()) else {
-        return Ok(String::new());
-    };
-    let schema = connection.read(dn, "(objectClass=subschema)", &["objectClasses"]).await?;
-    Ok(filter_of(schema.iter().flat_map(|schema| schema.texts("objectClasses"))))
+/// What a schema tells. It is the default if the server hides its schema.
+#[derive(Default)]
+pub(crate) struct Schema {
+    /// A filter that every entry with `uniqueMember` matches, or an empty string.
+    ///
+    /// OpenLDAP and Active Directory have no index for that attribute by default, so a filter that names it makes them
+    /// read every group. Together with its classes, it makes them read only the groups that can have it.
+    pub unique_member_classes: String,
+    /// Whether `pwdPolicySubentry` also names a policy that applies by default, as it does since OpenLDAP 2.7.
+    pub names_default_policy: bool,
+    /// Whether the server is 389 Directory Server without FreeIPA.
+    pub is_of_389: bool,
+}
+
+impl Schema {
+    pub async fn read(connection: &Connection) -> Result<Self, Error> {
+        let root = connection.read("", "(objectClass=*)", &["subschemaSubentry"]).await?;
+        let Some(dn) = root.as_ref().and_then(|root| root.texts("subschemaSubentry").next()) else {
+            return Ok(Self::default());
+        };
+        let schema = connection.read(dn, "(objectClass=subschema)", &["objectClasses"]).await?;
+        Ok(Self::of(&Vec::from_iter(schema.iter().flat_map(|schema| schema.texts("objectClasses")))))
+    }
+
+    fn of(classes: &[&str]) -> Self {
+        let has = |name: &str| classes.iter().any(|definition| definition.contains(&format!("NAME '{name}'")));
+        Self {
+            unique_member_classes: filter_of(classes.iter().copied()),
+            // The overlay `ppolicy` got this class in the same release.
+            names_default_policy: has("pwdHashingPolicy"),
+            is_of_389: has("nsslapdPlugin") && !has("ipaObject"),
+        }
+    }
 }
 
 fn filter_of<'a>(definitions: impl Iterator<Item = &'a str>) -> String {
@@ -43,6 +65,16 @@ fn filter_of<'a>(definitions: impl Iterator<Item = &'a str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tells_the_server_by_its_classes() {
+        let hashing = "( 1.3.6.1.4.1.4754.2.99.2 NAME 'pwdHashingPolicy' SUP pwdPolicy AUXILIARY )";
+        let plugin = "( 2.16.840.1.113730.3.2.41 NAME 'nsslapdPlugin' DESC 'Netscape defined objectclass' SUP top )";
+        let ipa = "( 2.16.840.1.113730.3.8.4.14 NAME 'ipaObject' DESC 'IPA objectclass' AUXILIARY MUST ipaUniqueId )";
+        let found = [vec![], vec![hashing], vec![plugin], vec![plugin, ipa]].map(|classes| Schema::of(&classes));
+        let expected = [(false, false), (true, false), (false, true), (false, false)];
+        assert_eq!(found.map(|schema| (schema.names_default_policy, schema.is_of_389)), expected);
+    }
 
     #[test]
     fn names_each_class_with_the_attribute_or_restricts_nothing() {

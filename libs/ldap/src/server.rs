@@ -16,7 +16,8 @@ use ozone_http_client::TlsConfig;
 use parking_lot::Mutex;
 
 use crate::connection::{Bind, Connection};
-use crate::{Settings, failed, schema};
+use crate::schema::Schema;
+use crate::{Settings, failed};
 
 /// The age at which a session is renewed. That notices an outdated password file or schema.
 const SESSION_TTL: Duration = Duration::from_secs(5 * 60);
@@ -26,8 +27,7 @@ const REFUSAL_PAUSES: Doubling = Doubling::from_ms(5 * 60_000, 60 * 60_000);
 /// A connection that is logged in as `bind_dn`.
 pub(crate) struct Session {
     pub connection: Connection,
-    /// See [`schema::unique_member_classes`].
-    pub unique_member_classes: String,
+    pub schema: Schema,
     /// Whether the server has recorded this login, as OpenLDAP does with `lastbind`. A new password removes the record.
     pub records_logins: bool,
     password: Option<String>,
@@ -165,9 +165,9 @@ impl Server {
                 }
             }
         }
-        let unique_member_classes = schema::unique_member_classes(&connection).await?;
+        let schema = Schema::read(&connection).await?;
         let records_logins = connection.read(dn, "(pwdLastSuccess=*)", &["1.1"]).await?.is_some();
-        let session = Arc::new(Session { connection, unique_member_classes, records_logins, password, opened: now });
+        let session = Arc::new(Session { connection, schema, records_logins, password, opened: now });
         *self.session.lock() = Some(session.clone());
         Ok(session)
     }
