@@ -73,10 +73,28 @@ def test_no_other_session_gets_a_token(testbed, user):
         assert_failed(result, "may not GET_DELEGATION_TOKEN")
 
 
-@pytest.mark.parametrize("name", ["jürgen", "ann lee"])
-def test_only_the_right_password_shows_why_a_name_is_unusable(testbed, ldap, name):
+def test_a_name_can_have_the_letters_of_any_script(testbed, ldap):
+    name, cluster = "jürgen", testbed.cluster
+    ldap.join("analysts", ldap.add_user(name))
+    assert_failed(testbed.attempt("s3", "getsecret", "-u", name), "ozone s3 accesskey create")
+    keys = s3.exported(testbed.ozone("s3", "accesskey", "create", "-u", name, "-e"))
+    session = sts_login(cluster, name.upper(), PASSWORD)
+    clients = [S3(cluster, keys), S3(cluster, session), testbed.shell(session).hdfs()]
+    clients.append(Console(cluster, "/session/password", user=name, password=PASSWORD))
+    assert [can_read(client, "lake", "sales/a") for client in clients] == [True] * 4
+
+    own = s3.client(cluster.environment["OZONE_S3_ENDPOINT"], keys)
+    own.create_bucket(Bucket="juergen")
+    own.put_object(Bucket="juergen", Key="a", Body=b"x")
+    assert own.get_object_acl(Bucket="juergen", Key="a")["Owner"]["DisplayName"] == name
+    testbed.ozone("s3", "user", "suspend", name)
+    wait_for("the suspension holds", lambda: any(can_read(it, "lake", "sales/a") for it in clients[:2]), expected=False)
+
+
+def test_only_the_right_password_shows_why_a_name_is_unusable(testbed, ldap):
+    name = "ann lee"
     ldap.add_user(name)
-    for password, cause in [("wrong", "the password is wrong"), (PASSWORD, "also an access key in HTTP headers")]:
+    for password, cause in [("wrong", "the password is wrong"), (PASSWORD, "invalid user name")]:
         assert_failed(testbed.shell().log_in(name, password), cause)
         with pytest.raises(Refused, match=cause):
             Console(testbed.cluster, "/session/password", user=name, password=password)

@@ -5,17 +5,19 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::authentication::denial_as;
-use super::secret::check_name;
+use super::secret::check_user_name;
 use super::{Context, UserService};
 use crate::core::command::{Command, TokenChange};
 use crate::core::identity::delegation;
 use crate::log::Log;
 use crate::prepare::identity::PeerKind;
+use crate::tables::secret::OriginRow;
 
 impl<L: Log> UserService<L> {
     pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
-        check_name(context.identity.user.clone(), "owner")?;
-        let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
+        check_user_name(context.identity.user.clone(), "owner")?;
+        let renewer =
+            if request.renewer.is_empty() { String::new() } else { check_user_name(request.renewer, "renewer")? };
         let identity = context.identity;
         let is_login = request.login;
         if is_login && (identity.peer != PeerKind::FsGateway || !identity.real_user.is_empty() || !renewer.is_empty()) {
@@ -45,7 +47,7 @@ impl<L: Log> UserService<L> {
         request: om::CancelUserTokens,
     ) -> Result<Bytes, Error> {
         self.shared
-            .propose_change(context, Command::Token(TokenChange::CancelAll(check_name(request.user, "user")?)))
+            .propose_change(context, Command::Token(TokenChange::CancelAll(check_user_name(request.user, "user")?)))
             .await
     }
 
@@ -56,10 +58,11 @@ impl<L: Log> UserService<L> {
         let identifier = request.identifier;
         let (token, row) = delegation::find(&view, &identifier, self.shared.now_ms())?;
         let admitted = self.access.require_active(&token.owner).and(self.shared.require_account(&token.owner).await);
+        let origin = OriginRow::or_unknown(row.origin.as_ref());
+        let admitted = admitted.and(self.shared.require_origin(&token.owner, &origin, "the delegation token").await);
         admitted.map_err(|error| denial_as(ErrorCode::InvalidToken, error))?;
         let admin = self.shared.config.is_admin(&token.owner);
-        let access_key = row.origin.as_ref().map(|origin| origin.access_key.clone()).unwrap_or_default();
         let described = delegation::describe(identifier, row);
-        self.reveal(Op::DelegationToken(om::DelegationToken { admin, access_key, ..described }))
+        self.reveal(Op::DelegationToken(om::DelegationToken { admin, access_key: origin.access_key, ..described }))
     }
 }

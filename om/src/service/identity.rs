@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Policy, is_federated_name};
 use ozone_proto::om::v1::{self as om, TenantRole, TenantUserChange, om_response::Op};
 
-use super::secret::{check_name, check_secret};
+use super::secret::{check_name, check_secret, check_user_name};
 use super::{Context, UserService, reply};
 use crate::core::command::{Command, IdentityChange, IdentityKind, TenantChange};
 use crate::core::identity::{policy, tenant};
@@ -33,7 +33,7 @@ pub fn check_policy(document: &str) -> Result<(), Error> {
 
 /// Validates the name of a user that policies are attached to.
 pub fn check_identity_name(name: String, kind: &str) -> Result<String, Error> {
-    if is_federated_name(&name) { check_external_name(name, kind) } else { check_name(name, kind) }
+    if is_federated_name(&name) { check_external_name(name, kind) } else { check_user_name(name, kind) }
 }
 
 /// Validates the name of a group, or of a federated user. A directory or an identity provider chooses such names, and

@@ -11,7 +11,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::{Context, UserService, decode_reply, reply};
 use crate::core::command::{Command, IdentityKind, NewSecret};
 use crate::core::describe_secret;
-use crate::core::identity::{key_times, policy, revocation, tenant, user_state};
+use crate::core::identity::{key_times, policy, tenant, user_state};
 use crate::log::Log;
 use crate::prepare::accounts::Standing;
 use crate::tables;
@@ -53,8 +53,9 @@ impl<L: Log> UserService<L> {
     }
 
     pub(super) async fn get_secret(&self, context: &Context<'_>, request: om::GetSecret) -> Result<Bytes, Error> {
-        let user = check_name(request.user, "user")?;
+        let user = check_user_name(request.user, "user")?;
         if !request.another {
+            let user = check_name_is_key(user)?;
             let new_secret = self.generate_secret()?;
             if let Err(fence_error) = self.shared.admit_change().await {
                 // An existing secret can still be read.
@@ -78,7 +79,7 @@ impl<L: Log> UserService<L> {
         if request.expires_ms == 0 {
             return Err(Error::invalid("the key's expiry is missing"));
         }
-        self.create_access_key(context, check_name(request.user, "user")?, request.expires_ms).await
+        self.create_access_key(context, check_user_name(request.user, "user")?, request.expires_ms).await
     }
 
     async fn create_access_key(&self, context: &Context<'_>, user: String, expires_ms: u64) -> Result<Bytes, Error> {
@@ -97,14 +98,14 @@ impl<L: Log> UserService<L> {
         context: &Context<'_>,
         request: om::SetKeyExpiry,
     ) -> Result<Bytes, Error> {
-        let user = check_name(request.user, "user")?;
+        let user = check_user_name(request.user, "user")?;
         let access_key = check_name(request.access_key, "access key")?;
         let expires_ms = request.expires_ms;
         self.shared.propose_change(context, Command::SetKeyExpiry { user, access_key, expires_ms }).await
     }
 
     pub(super) async fn set_secret(&self, context: &Context<'_>, request: om::SetSecret) -> Result<Bytes, Error> {
-        let user = check_name(request.user, "user")?;
+        let user = check_name_is_key(check_user_name(request.user, "user")?)?;
         let secret_key = check_secret(request.secret_key)?;
         self.propose_with_secret(
             context,
@@ -115,7 +116,9 @@ impl<L: Log> UserService<L> {
 
     pub(super) async fn revoke_secret(&self, context: &Context<'_>, request: om::RevokeSecret) -> Result<Bytes, Error> {
         let om::RevokeSecret { user, access_key } = request;
-        self.shared.propose_change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
+        self.shared
+            .propose_change(context, Command::RevokeSecret { user: check_user_name(user, "user")?, access_key })
+            .await
     }
 
     /// Returns the secret of an access key, with its user's policies and tenant role. A federated user has no secret,
@@ -133,8 +136,7 @@ impl<L: Log> UserService<L> {
             user if !user.is_empty() => {
                 self.shared.accounts.check_login_name(&user)?;
                 let admin = !is_federated_name(&user) && self.shared.config.is_admin(&user);
-                let removed_ms = revocation::removed_ms(&view, &user, now_ms).map_err(store_error)?;
-                om::Secret { user, admin, removed_ms, ..om::Secret::default() }
+                om::Secret { user, admin, ..om::Secret::default() }
             }
             _ => {
                 let row = tables::secret::get(&view, &request.access_key).map_err(store_error)?;
@@ -142,18 +144,30 @@ impl<L: Log> UserService<L> {
                 if request.exists_only {
                     return Ok(reply(Op::Secret(om::Secret::default())));
                 }
-                key_times::require_unexpired(&request.access_key, &row, now_ms)?;
+                if !request.is_for_session {
+                    key_times::require_unexpired(&request.access_key, &row, now_ms)?;
+                }
+                let (is_expired, key_origin_ms) = (row.is_expired(now_ms), row.origin_ms());
                 let secret = describe_secret(&request.access_key, row.clone(), false);
                 key = Some(row);
-                om::Secret { admin: self.shared.config.is_admin(&secret.user), ..secret }
+                om::Secret { admin: self.shared.config.is_admin(&secret.user), is_expired, key_origin_ms, ..secret }
             }
         };
+        let last = user_state::last_suspension(&view, &secret.user).map_err(store_error)?;
+        secret.suspension = last.sequence;
+        // A suspension that a wrong clock has dated in the future must not refuse every presigned URL until then.
+        if key.as_ref().is_some_and(|key| key.created_ms < last.revoked_ms) && last.revoked_ms <= now_ms {
+            secret.suspended_ms = last.revoked_ms;
+        }
         let row = tables::identity::get(&view, IdentityKind::User, &secret.user).map_err(store_error)?;
         if now_ms < user_state::suspended_until_ms(&view, &secret.user, &row).map_err(store_error)? {
             // The gateway has not checked the signature yet, so the message does not name the user.
-            return Err(Error::new(ErrorCode::PermissionDenied, "the user of this credential is suspended"));
+            let state = if row.is_deleted() { "was deleted" } else { "is suspended" };
+            return Err(Error::new(ErrorCode::PermissionDenied, format!("the user of this credential {state}")));
         }
-        let Standing { groups, refusal, .. } = self.access.standing(&secret.user, &request.groups).await?;
+        let Standing { groups, refusal, password_changed_ms, .. } =
+            self.access.standing(&secret.user, &request.groups).await?;
+        secret.password_changed_ms = password_changed_ms;
         if refusal.is_some() {
             let text = "the user of this credential has no usable account in the LDAP directory";
             return Err(Error::new(ErrorCode::PermissionDenied, text));
@@ -206,18 +220,34 @@ pub(super) fn check_secret(secret_key: String) -> Result<String, Error> {
     }
 }
 
-/// Validates the name of a user, group or policy. A user name also serves as an access key in HTTP headers and query
-/// strings, so names must not contain control characters, white space, `/`, `,` or `=`.
+/// Validates the name of an access key or a policy, or of a user whose key has her name. Such a name is sent in HTTP
+/// headers and query strings.
 pub fn check_name(name: String, kind: &str) -> Result<String, Error> {
-    let has_valid_length = !name.is_empty() && name.len() <= USER_LENGTH_MAX;
-    if has_valid_length && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b',' | b'=')) {
-        Ok(name)
-    } else {
-        let reason = if kind == "user" { ", because the name is also an access key in HTTP headers" } else { "" };
-        Err(Error::invalid(format!(
-            "invalid {kind} name `{}`: expected 1 to {USER_LENGTH_MAX} visible ASCII characters except \
-             `/`, `,` and `=`{reason}",
-            name.escape_debug()
-        )))
+    check_characters(name, kind, "visible ASCII characters", |character| character.is_ascii_graphic())
+}
+
+/// Validates the name of a user, which can also have the letters and digits of any script.
+pub(super) fn check_user_name(name: String, kind: &str) -> Result<String, Error> {
+    let is_allowed = |character: char| character.is_ascii_graphic() || character.is_alphanumeric();
+    check_characters(name, kind, "bytes of letters, digits and ASCII punctuation", is_allowed)
+}
+
+fn check_characters(name: String, kind: &str, expected: &str, is_allowed: fn(char) -> bool) -> Result<String, Error> {
+    if (1..=USER_LENGTH_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.contains(['/', ',', '=']) {
+        return Ok(name);
     }
+    Err(Error::invalid(format!(
+        "invalid {kind} name `{}`: expected 1 to {USER_LENGTH_MAX} {expected} except `/`, `,` and `=`",
+        name.escape_debug()
+    )))
+}
+
+/// Checks that a valid user name can be the ID of her access key.
+fn check_name_is_key(user: String) -> Result<String, Error> {
+    if user.is_ascii() {
+        return Ok(user);
+    }
+    Err(Error::invalid(format!(
+        "the name `{user}` cannot be an access key, which must be ASCII; use `ozone s3 accesskey create`"
+    )))
 }
