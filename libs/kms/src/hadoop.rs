@@ -46,8 +46,6 @@ const KEYS_MAX: usize = 65_536;
 const CACHED_LENGTH_MAX: usize = 1024;
 /// Hadoop's name for a user who is not authenticated.
 const ANONYMOUS_USER: &str = "dr.who";
-/// The key whose metadata a check asks for. It need not exist.
-const CHECKED_KEY: &str = "o3-health-check";
 /// URL-safe base64 that decodes with or without padding, because servers use both forms.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
@@ -218,7 +216,9 @@ impl HadoopKms {
 impl Kms for HadoopKms {
     fn check(&self) -> BoxFuture<'_, Result<(), KmsError>> {
         async move {
-            let response = self.exchange("", &format!("key/{CHECKED_KEY}/_metadata"), Bytes::new()).await?;
+            // This asks for the metadata of no key. Ranger KMS reloads all its keys to list them, or to look for one
+            // that does not exist.
+            let response = self.exchange("", "keys/metadata", Bytes::new()).await?;
             // The ACLs apply only after a successful login. A refused login has the status 403 too.
             let is_refused_by_acl = String::from_utf8_lossy(response.body()).contains("AuthorizationException");
             // A wrong path gets 404 too, but as a web page.

@@ -129,11 +129,11 @@ async fn gateway_acts_as_itself_only_if_the_settings_allow_it() {
 }
 
 #[tokio::test]
-async fn a_check_names_the_role_in_its_query() {
+async fn a_check_names_the_role_but_no_key() {
     let server = TestServer::start(None, respond).await;
     connect(&config(&server)).0.check().await.unwrap();
     let requests = server.take_requests();
-    assert!(requests[0].ends_with("/kms/v1/key/o3-health-check/_metadata?user.name=ozone"), "{requests:?}");
+    assert!(requests[0].ends_with("/kms/v1/keys/metadata?user.name=ozone"), "{requests:?}");
 }
 
 #[tokio::test]
