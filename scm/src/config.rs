@@ -48,6 +48,9 @@ pub struct Config {
     /// The names that the HTTPS certificates of each role may have on any host.
     #[serde(skip)] // Set from the other sections when the role starts.
     pub https_names: Vec<(ozone_rpc::pki::CertificateRole, String)>,
+    /// Directory with the private files `datanode` and `host`, each with a random text of at least 32 characters. A
+    /// host that has one in `--join-secret-file` joins as it would with a join token for that role, at any time.
+    pub join_secrets: Option<PathBuf>,
     /// Lifetime of a node's certificate. Nodes renew their certificates after a third of this time.
     pub certificate_lifetime: TimeSpan,
     /// Default lifetime of an admin's certificate.
@@ -140,6 +143,7 @@ impl Default for Config {
             local_trust: LocalTrust::default(),
             seed: None,
             https_names: Vec::new(),
+            join_secrets: None,
             certificate_lifetime: TimeSpan::hours(30 * 24),
             admin_certificate_lifetime: TimeSpan::hours(365 * 24),
             key_rotation_interval: TimeSpan::hours(24),

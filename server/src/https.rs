@@ -21,7 +21,7 @@ pub(crate) struct HttpsNames {
 impl HttpsNames {
     /// Returns the names for a certificate. Those of the settings come first, so that the limit spares them.
     pub fn current(&self) -> Vec<String> {
-        let addresses = if self.has_all_addresses { address::interface_addresses() } else { Vec::new() };
+        let addresses = if self.has_all_addresses { interface_addresses() } else { Vec::new() };
         let all = self.fixed.iter().cloned().chain(addresses.iter().map(IpAddr::to_string));
         let mut names = Vec::new();
         for name in all.filter_map(|name| https_name(&name).ok()) {
@@ -31,6 +31,21 @@ impl HttpsNames {
         }
         names
     }
+}
+
+/// Returns the addresses of this machine's network interfaces, except for link-local ones.
+fn interface_addresses() -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to list the machine's addresses");
+        Vec::new()
+    });
+    interfaces.iter().filter(|interface| !interface.is_link_local()).map(if_addrs::Interface::ip).collect()
+}
+
+/// Returns the machine's fully qualified name, as `hostname --fqdn` does. Blocks on DNS.
+fn qualified_host_name() -> Option<String> {
+    let hints = dns_lookup::AddrInfoHints { flags: libc::AI_CANONNAME, ..Default::default() };
+    dns_lookup::getaddrinfo(Some(&address::host_name()), None, Some(hints)).ok()?.next()?.ok()?.canonname
 }
 
 fn url_host(url: &str) -> Option<String> {
@@ -85,6 +100,7 @@ impl Settings {
     fn shared_names(&self, role: Role) -> Vec<String> {
         let mut names = self.cluster.https_names.clone();
         if role == Role::S3g {
+            // `https_name` drops the wildcard of a domain without a dot, such as `localhost`.
             names.extend(self.s3.domains.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]));
             names.extend(
                 [&self.console.s3_endpoint, &self.console.sts_endpoint].map(|url| url_host(url)).into_iter().flatten(),
@@ -111,7 +127,7 @@ impl Settings {
             [advertised, &self.cluster.host, bound, "localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
         fixed.extend(self.shared_names(role));
         if has_all_addresses {
-            fixed.extend(std::iter::once(address::host_name()).chain(address::qualified_host_name()));
+            fixed.extend(std::iter::once(address::host_name()).chain(qualified_host_name()));
         }
         Some(HttpsNames { fixed, has_all_addresses })
     }
@@ -187,7 +203,7 @@ mod tests {
     #[test]
     fn each_role_gets_the_names_that_lead_to_it() {
         let flags = "cluster.certificates=/missing cluster.bind=192.0.2.1 cluster.host=H1 cluster.https_names=lb \
-                     s3.domains=s3.test console.url=https://console.test fs.tls_certificate=/c fs.tls_key=/k";
+                     s3.domains=s3.test,localhost console.url=https://console.test fs.tls_certificate=/c fs.tls_key=/k";
         let settings = load(flags).unwrap();
         let names = |role| settings.https_names(role).map(|names| names.current().join(" "));
         assert_eq!(names(Role::S3g).unwrap(), "h1 192.0.2.1 localhost 127.0.0.1 ::1 lb s3.test *.s3.test");

@@ -43,7 +43,7 @@ mod values;
 mod workers;
 
 pub use backup::{KeptRevoked, Restore, RestoredRole};
-pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Invitation, Issuer, TokenSource};
+pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Invitation, Issuer, TokenSource, load_join_secret};
 pub use check::{CheckOptions, Findings};
 pub use disks::{DISK_WAIT_MAX, DiskChange, DiskLayout, create_disk_directories, find_other_members};
 pub use error::Error;

@@ -306,6 +306,7 @@ impl Settings {
             ("om.data", Some(&mut self.om.data)),
             ("om.metrics_token_file", self.om.metrics_token_file.as_mut()),
             ("scm.data", Some(&mut self.scm.data)),
+            ("scm.join_secrets", self.scm.join_secrets.as_mut()),
             ("datanode.data", Some(&mut self.datanode.data)),
             ("backup.key_file", Some(&mut self.backup.key_file)),
             ("backup.s3_credentials_file", self.backup.s3_credentials_file.as_mut()),

@@ -123,7 +123,9 @@ impl Command {
                     show_stored(output, &renew(&connection, &directory).await?, &directory)
                 }
                 Self::Ca => {
-                    let roots = roots(&rotation::status(&connection).await?)?;
+                    let mut report = rotation::status(&connection).await?;
+                    report.roots = report.roots.into_iter().flat_map(with_https_root).collect();
+                    let roots = roots(&report)?;
                     Ok(output
                         .show(&roots, || roots.iter().rev().map(|root| root.certificate.pem.as_str()).collect())?)
                 }
@@ -320,6 +322,12 @@ struct RootJson {
     certificates: u32,
     #[serde(flatten)]
     certificate: CertificateJson,
+}
+
+/// Returns `root`, and then its HTTPS root if it has one. That is printed first, for tools that import only one.
+fn with_https_root(root: scm::RootInfo) -> impl Iterator<Item = scm::RootInfo> {
+    let https = scm::RootInfo { certificate: root.https_root.clone(), state: "HTTPS".to_owned(), ..Default::default() };
+    [root, https].into_iter().filter(|root| !root.certificate.is_empty())
 }
 
 fn roots(report: &scm::SecurityReport) -> Result<Vec<RootJson>> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use ozone_client::pki::JoinToken;
+use ozone_client::pki::{JoinSecret, JoinToken};
 use ozone_common::ErrorCode;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
@@ -14,7 +14,7 @@ use ozone_common::telemetry::DefaultAudit;
 use ozone_server::apply::Startup;
 use ozone_server::{
     DISK_WAIT_MAX, Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap,
-    check_set_up, create_disk_directories, load_bootstrap_secret, restrict_or_warn, take_over_disks,
+    check_set_up, create_disk_directories, load_bootstrap_secret, load_join_secret, restrict_or_warn, take_over_disks,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,8 @@ use crate::runtime;
 
 /// The pause after no SCM has responded to a join.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The service's status during a join.
+const JOIN_STATUS: &str = "waiting for an SCM, to join the cluster";
 /// The interval between two checks of the host's certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -50,6 +52,11 @@ pub struct ServerArgs {
     /// Replaces `ozone init` and `ozone join`. The cluster is created once all managers are running without data.
     #[arg(long, value_name = "FILE", env = "OZONE_BOOTSTRAP_SECRET_FILE")]
     bootstrap_secret_file: Option<PathBuf>,
+    /// Join with the secret in this private file, which the managers have in `scm.join_secrets`
+    ///
+    /// Unlike a join token, the secret can be chosen before the cluster exists, and does not expire.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["standalone", "bootstrap_secret_file"])]
+    join_secret_file: Option<PathBuf>,
     /// Exit once the roles have their certificates, so that the process that runs them needs no secret or token
     #[arg(long)]
     set_up_only: bool,
@@ -77,6 +84,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     );
     // ORDER: the files may be readable only for root. A token that is not needed may be missing.
     let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
+    let join_secret = args.join_secret_file.as_deref().map(load_join_secret).transpose()?;
     let token = args.token.source().map(|source| source.read());
     let mut warnings = Vec::new();
     if args.standalone && (settings.has_recovered_disks() || settings.has_stored_disks()) {
@@ -100,7 +108,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
         let reloaded = sources.clone();
         Hangups::listen()?.reload(&mut settings, Vec::new(), move || Settings::load(&reloaded))?;
         let located = settings.clone().with_located_disks(&env);
-        let setup = set_up(&located, args.standalone, secret.as_deref(), token, &env);
+        let setup = set_up(&located, args.standalone, secret.as_deref(), join_secret.as_ref(), token, &env);
         match shutdown.run_until_cancelled(setup).await {
             Some(Ok(())) if args.set_up_only => return Ok(ExitCode::SUCCESS),
             Some(outcome) => outcome?,
@@ -123,6 +131,7 @@ async fn set_up(
     settings: &Settings,
     standalone: bool,
     secret: Option<&[u8]>,
+    join_secret: Option<&JoinSecret>,
     token: Option<ozone_common::Result<JoinToken>>,
     env: &Env,
 ) -> Result<()> {
@@ -142,17 +151,20 @@ async fn set_up(
         tracing::info!(%cluster, "created a new cluster");
         settings.describe_replication().iter().for_each(|line| tracing::info!("{line}"));
     }
-    // A token comes first, because the cluster may have replaced the root that the secret yields.
-    if let Some(token) = token {
+    if let Some(join_secret) = join_secret {
         let certificates = HostCertificates::new(settings, env).context(NO_AUTHORITY)?;
         if certificates.needs_join()? {
-            let status = "waiting for an SCM, to join the cluster";
+            wait_for_other_hosts(JOIN_STATUS, join(|| certificates.join_with_secret(join_secret))).await?;
+        }
+    } else if let Some(token) = token {
+        // A token comes before the bootstrap secret, because the cluster may have replaced the root that it yields.
+        let certificates = HostCertificates::new(settings, env).context(NO_AUTHORITY)?;
+        if certificates.needs_join()? {
             if certificates.renews_itself()? {
-                wait_for_other_hosts(status, join_if_root_is_unknown(&certificates, token)).await;
+                wait_for_other_hosts(JOIN_STATUS, join_if_root_is_unknown(&certificates, token)).await;
             } else {
                 let token = token?;
-                let joined = wait_for_other_hosts(status, join(&certificates, &token)).await;
-                joined.context("failed to join the cluster")?;
+                wait_for_other_hosts(JOIN_STATUS, join(|| certificates.join(&[], &token))).await?;
             }
         }
     } else if let Some(secret) = secret {
@@ -167,11 +179,13 @@ async fn set_up(
 }
 
 /// Joins the cluster, and waits for its SCMs for as long as necessary.
-async fn join(certificates: &HostCertificates<'_>, token: &JoinToken) -> Result<()> {
+async fn join<F: Future<Output = ozone_common::Result<Vec<Role>>>>(attempt: impl Fn() -> F) -> Result<()> {
     loop {
-        match certificates.join(&[], token).await {
+        match attempt().await {
             Ok(_) => break,
-            Err(error) if error.code != ErrorCode::Unavailable => return Err(error.into()),
+            Err(error) if error.code != ErrorCode::Unavailable => {
+                return Err(error).context("failed to join the cluster");
+            }
             Err(error) => tracing::warn!(%error, "failed to join the cluster; retrying"),
         }
         tokio::time::sleep(JOIN_RETRY_INTERVAL).await;

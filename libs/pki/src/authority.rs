@@ -4,14 +4,15 @@ use ozone_common::Error;
 use ozone_common::id::ClusterId;
 use ozone_common::time::Utc;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
 };
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use time::OffsetDateTime;
 
+use crate::derived_key::DerivedKey;
 use crate::https_name::ROLE_DOMAIN;
 use crate::key::signing_error;
 use crate::{Certificate, CertificateRole, HTTPS_NAMES_MAX, PrivateKey, SigningRequest, Subject, https_name};
@@ -61,11 +62,20 @@ impl Authority {
         let seed = hmac::sign(&secret, b"ozone bootstrap root key");
         let key = PrivateKey::from_pkcs8([&ED25519_PREFIX[..], seed.as_ref()].concat());
         let cluster = ClusterId::from_bytes(id);
-        let pair = key.key_pair()?;
-        let mut params = root_params(cluster, &pair, DERIVED_VALIDITY_MS.0, DERIVED_VALIDITY_MS.1)?;
-        params.serial_number = Some(vec![1_u8].into());
-        let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;
-        Ok((cluster, Self { certificate, key }))
+        Ok((cluster, Self { certificate: derived_root(cluster, &key.key_pair()?)?, key }))
+    }
+
+    /// Returns the root that certifies HTTPS servers in place of this one, if this one is [derived](Self::derive).
+    /// Browsers, Windows and Java before 15 cannot verify Ed25519, so it has a P-256 key that is derived in turn.
+    ///
+    /// # Errors
+    /// `Internal` if the certificate cannot be signed.
+    pub fn https_root(&self, cluster: ClusterId) -> Result<Option<Self>, Error> {
+        if !self.key.der().starts_with(&ED25519_PREFIX) {
+            return Ok(None);
+        }
+        let derived = DerivedKey::new(&self.key, "ozone HTTPS root key")?;
+        Ok(Some(Self { certificate: derived_root(cluster, &derived)?, key: derived.key }))
     }
 
     /// Issues a certificate for the key of `request`. It ends after `lifetime_ms`, or with the root if that is earlier.
@@ -110,18 +120,19 @@ impl Authority {
         Ok((self.issue(subject, &request, now_ms, lifetime_ms)?, key))
     }
 
-    /// Issues a certificate for an HTTPS server at these host names or IP addresses. It names no role, so it opens no
-    /// connection inside the cluster.
+    /// Issues a certificate for an HTTPS server at these host names or IP addresses, and returns its chain in PEM. It
+    /// names no role, so it opens no connection inside the cluster.
     ///
     /// # Errors
     /// `InvalidArgument` if [`https_name`] refuses a host, if there are none or too many, or if the root has expired.
     pub fn issue_for_hosts(
         &self,
+        cluster: ClusterId,
         hosts: &[String],
         request: &SigningRequest,
         now_ms: u64,
         lifetime_ms: u64,
-    ) -> Result<Certificate, Error> {
+    ) -> Result<String, Error> {
         if !(1..=HTTPS_NAMES_MAX).contains(&hosts.len()) {
             return Err(Error::invalid(format!("a certificate for HTTPS needs 1 to {HTTPS_NAMES_MAX} names")));
         }
@@ -132,17 +143,32 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.sign(params, &request.0)
+        Ok(self.sign_for_all_clients(cluster, params, &request.0, now_ms)?.iter().map(Certificate::to_pem).collect())
     }
 
-    /// Certifies the root `next` of `cluster` with this root. A client that trusts only this root accepts the
+    /// Certifies the root `next` of `cluster`. A client that trusts only this root, or only its HTTPS root, accepts the
     /// certificates of `next` if their chain includes the result.
     ///
     /// # Errors
     /// `InvalidArgument` if this root has expired or a key is malformed.
-    pub fn cross_sign(&self, cluster: ClusterId, next: &Self, now_ms: u64) -> Result<Certificate, Error> {
+    pub fn cross_sign(&self, cluster: ClusterId, next: &Self, now_ms: u64) -> Result<Vec<Certificate>, Error> {
         let pair = next.key.key_pair()?;
-        self.sign(root_params(cluster, &pair, now_ms, self.end_ms(now_ms, u64::MAX)?)?, &pair)
+        let params = root_params(cluster, &pair, now_ms, self.end_ms(now_ms, u64::MAX)?)?;
+        self.sign_for_all_clients(cluster, params, &pair, now_ms)
+    }
+
+    /// Returns a chain that leads to this root, by way of its HTTPS root if it has one.
+    fn sign_for_all_clients(
+        &self,
+        cluster: ClusterId,
+        params: CertificateParams,
+        key: &impl PublicKeyData,
+        now_ms: u64,
+    ) -> Result<Vec<Certificate>, Error> {
+        let Some(root) = self.https_root(cluster)? else { return Ok(vec![self.sign(params, key)?]) };
+        let pair = root.key.key_pair()?;
+        let link = self.sign(root_params(cluster, &pair, now_ms, self.end_ms(now_ms, u64::MAX)?)?, &pair)?;
+        Ok(vec![root.sign(params, key)?, link])
     }
 
     fn end_ms(&self, now_ms: u64, lifetime_ms: u64) -> Result<u64, Error> {
@@ -164,9 +190,21 @@ impl Authority {
     }
 }
 
+/// Returns a root that depends only on its cluster and its key, provided that the key signs deterministically.
+fn derived_root(cluster: ClusterId, key: &impl SigningKey) -> Result<Certificate, Error> {
+    let mut params = root_params(cluster, key, DERIVED_VALIDITY_MS.0, DERIVED_VALIDITY_MS.1)?;
+    params.serial_number = Some(vec![1_u8].into());
+    Certificate::from_der(params.self_signed(key).map_err(signing_error)?.der())
+}
+
 /// Returns the fields of a root. Its name includes a hash of its key, so that the roots of a cluster differ in name.
-fn root_params(cluster: ClusterId, key: &KeyPair, now_ms: u64, end_ms: u64) -> Result<CertificateParams, Error> {
-    let hash = hex::encode(&digest(&SHA256, key.public_key_raw()).as_ref()[..4]);
+fn root_params(
+    cluster: ClusterId,
+    key: &impl PublicKeyData,
+    now_ms: u64,
+    end_ms: u64,
+) -> Result<CertificateParams, Error> {
+    let hash = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..4]);
     let mut params = base_params(&format!("O3 {cluster} root {hash}"), now_ms.min(EARLIEST_MS), end_ms)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -228,7 +266,7 @@ mod tests {
         let first = Authority::generate(CLUSTER, NOW_MS, 10 * YEAR_MS).unwrap();
         for clock_ms in [0, NOW_MS - YEAR_MS, NOW_MS + 9 * YEAR_MS] {
             let next = Authority::generate(CLUSTER, clock_ms, 10 * YEAR_MS).unwrap();
-            for certificate in [first.cross_sign(CLUSTER, &next, clock_ms).unwrap(), next.certificate] {
+            for certificate in [first.cross_sign(CLUSTER, &next, clock_ms).unwrap().remove(0), next.certificate] {
                 assert!(certificate.not_before_ms < NOW_MS, "{clock_ms}");
                 assert!(certificate.not_after_ms > NOW_MS + 7 * YEAR_MS, "{clock_ms}");
             }
@@ -248,12 +286,26 @@ mod tests {
     }
 
     #[test]
+    fn https_root_depends_only_on_the_derived_root() {
+        let [first, second, other] = [b"one", b"one", b"two"].map(|secret| {
+            let (cluster, authority) = Authority::derive(secret).unwrap();
+            authority.https_root(cluster).unwrap().unwrap()
+        });
+        assert_eq!(first.certificate, second.certificate);
+        assert_ne!(first.certificate.public_key, other.certificate.public_key);
+        assert_eq!(first.key.key_pair().unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        x509_parser::parse_x509_certificate(first.certificate.der()).unwrap().1.verify_signature(None).unwrap();
+        assert!(Authority::generate(CLUSTER, NOW_MS, 1000).unwrap().https_root(CLUSTER).unwrap().is_none());
+    }
+
+    #[test]
     fn reads_a_key_and_its_chain_from_one_text() {
         let authority = Authority::generate(CLUSTER, NOW_MS, 60_000).unwrap();
         let key = PrivateKey::generate().unwrap();
         let request = SigningRequest::from_der(&key.signing_request().unwrap()).unwrap();
         let hosts = ["localhost", "192.0.2.1", "::1"].map(String::from);
-        let leaf = authority.issue_for_hosts(&hosts, &request, NOW_MS, 1000).unwrap();
+        let chain = authority.issue_for_hosts(CLUSTER, &hosts, &request, NOW_MS, 1000).unwrap();
+        let leaf = Certificate::from_pem(&chain).unwrap().remove(0);
         assert_eq!(leaf.hosts, hosts);
         let text = [key.to_pem(), leaf.to_pem(), authority.certificate.to_pem()].concat();
         assert_eq!(PrivateKey::from_pem(&text).unwrap(), key);

@@ -27,6 +27,8 @@ pub fn https_name(host: &str) -> Result<String, Error> {
         "expected a host name or an IP address, without a scheme or a port"
     } else if name.strip_suffix(ROLE_DOMAIN).is_some_and(|rest| rest.ends_with('.')) {
         "this domain is reserved for the OM and the SCM"
+    } else if name.strip_prefix("*.").is_some_and(|domain| !domain.contains('.')) {
+        "clients accept a wildcard only before a domain with a dot"
     } else {
         return Ok(name);
     };
@@ -47,5 +49,6 @@ mod tests {
         {
             assert!(https_name(host).is_err(), "{host}");
         }
+        assert!(https_name("*.localhost").unwrap_err().message.contains("with a dot"));
     }
 }

@@ -61,27 +61,6 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Returns the machine's fully qualified name, as `hostname --fqdn` does. Blocks on DNS.
-#[expect(unsafe_code, reason = "std does not return the canonical name")]
-pub fn qualified_host_name() -> Option<String> {
-    let name = std::ffi::CString::new(host_name()).ok()?;
-    // SAFETY: zero is valid for each field.
-    let hints = libc::addrinfo { ai_flags: libc::AI_CANONNAME, ..unsafe { std::mem::zeroed() } };
-    let mut found = std::ptr::null_mut();
-    // SAFETY: the name and the hints outlive the call.
-    if unsafe { libc::getaddrinfo(name.as_ptr(), std::ptr::null(), &raw const hints, &raw mut found) } != 0 {
-        return None;
-    }
-    // SAFETY: a successful call returns at least one entry.
-    let canonical = unsafe { (*found).ai_canonname };
-    // SAFETY: the name ends with a zero byte, and is valid until the list is freed.
-    let canonical = (!canonical.is_null()).then(|| unsafe { std::ffi::CStr::from_ptr(canonical) });
-    let canonical = canonical.map(|name| name.to_string_lossy().into_owned());
-    // SAFETY: the list comes from `getaddrinfo`, and nothing refers to it any more.
-    unsafe { libc::freeaddrinfo(found) };
-    canonical
-}
-
 /// Returns the IP addresses of `host`, which are none if it does not resolve. Blocks on DNS.
 pub fn resolve(host: &str) -> Vec<IpAddr> {
     let found = (host.trim_matches(['[', ']']), 0).to_socket_addrs();
@@ -100,42 +79,6 @@ fn source_address(peer: IpAddr) -> Option<IpAddr> {
 pub fn is_local(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || source_address(ip) == Some(ip)
-}
-
-/// Returns the addresses of this machine's network interfaces, except for link-local ones.
-#[expect(unsafe_code, reason = "neither std nor rustix wraps getifaddrs")]
-pub fn interface_addresses() -> Vec<IpAddr> {
-    let mut list = std::ptr::null_mut();
-    // SAFETY: the call only writes the pointer.
-    if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
-        tracing::warn!(error = %std::io::Error::last_os_error(), "failed to list the machine's addresses");
-        return Vec::new();
-    }
-    let mut addresses = Vec::new();
-    let mut next = list;
-    // SAFETY: each entry is valid until the list is freed.
-    while let Some(entry) = unsafe { next.as_ref() } {
-        next = entry.ifa_next;
-        // SAFETY: the address is null or belongs to the list.
-        match unsafe { entry.ifa_addr.as_ref() }.map(|address| i32::from(address.sa_family)) {
-            Some(libc::AF_INET) => {
-                // SAFETY: an address of this family is a `sockaddr_in`.
-                let address = unsafe { entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned() };
-                let ip = Ipv4Addr::from(address.sin_addr.s_addr.to_ne_bytes());
-                addresses.extend((!ip.is_link_local()).then_some(IpAddr::V4(ip)));
-            }
-            Some(libc::AF_INET6) => {
-                // SAFETY: an address of this family is a `sockaddr_in6`.
-                let address = unsafe { entry.ifa_addr.cast::<libc::sockaddr_in6>().read_unaligned() };
-                let ip = Ipv6Addr::from(address.sin6_addr.s6_addr);
-                addresses.extend((!ip.is_unicast_link_local()).then_some(IpAddr::V6(ip)));
-            }
-            _ => {}
-        }
-    }
-    // SAFETY: the list comes from `getifaddrs`, and nothing refers to it any more.
-    unsafe { libc::freeifaddrs(list) };
-    addresses
 }
 
 /// Returns the host under which `peers` most likely reach this machine. Blocks on DNS.

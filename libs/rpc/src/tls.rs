@@ -58,6 +58,8 @@ enum Trust {
     Roots(Arc<[Certificate]>, Arc<RootCertStore>),
     /// The root is taken from the server's chain.
     Pinned(Fingerprint),
+    /// Any root in the server's chain will do.
+    Unverified,
 }
 
 struct OwnIdentity {
@@ -127,6 +129,12 @@ impl Tls {
         Self::from_parts(Trust::Pinned(root), None)
     }
 
+    /// Creates a configuration that accepts the servers of any cluster. The caller must send no secret, and must
+    /// authenticate each response itself.
+    pub fn unverified() -> Self {
+        Self::from_parts(Trust::Unverified, None)
+    }
+
     /// Loads the configuration of a role or an admin from its certificate directory ([`files`]).
     ///
     /// # Errors
@@ -153,7 +161,7 @@ impl Tls {
     pub fn roots(&self) -> Vec<Certificate> {
         match &self.0.state.read().trust {
             Trust::Roots(roots, _) => roots.to_vec(),
-            Trust::Pinned(_) => Vec::new(),
+            Trust::Pinned(_) | Trust::Unverified => Vec::new(),
         }
     }
 
@@ -185,6 +193,11 @@ impl Tls {
         // ORDER: publish the set first. A connection checks it after registering, so it cannot miss a revocation.
         self.0.state.write().revoked = ids.clone();
         self.0.connections.end(&ids);
+    }
+
+    /// Returns whether the subject with this ID is revoked.
+    pub fn is_revoked(&self, id: &str) -> bool {
+        self.0.state.read().revoked.contains(id)
     }
 
     /// Returns a token that is cancelled once an SCM has refused this process's own certificate as revoked.

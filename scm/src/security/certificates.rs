@@ -11,7 +11,8 @@ use ozone_proto::scm::v1::{
 use ozone_rpc::pki::{CertificateRole, SigningRequest, Subject};
 
 use super::{
-    active_root, addresses, authority, generate_key, issued, read, roots_pem, rotation, secrets, submit, tokens, trust,
+    active_root, addresses, authority, generate_key, issued, join_secrets, read, roots_pem, rotation, secrets, submit,
+    tokens, trust,
 };
 use crate::core::security::holders::{SIBLING_SEPARATOR, usable_token};
 use crate::core::security::{Enrollee, Revoke, SecurityChange};
@@ -20,7 +21,7 @@ use crate::tables::security::{Holder, Issued, NamedRow, Revocation, Secrets, Sta
 
 /// Exchanges a join token for a certificate, and returns it with its subject.
 pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {
-    let token = find_token(scm, &request.secret)?;
+    let token = find_token(scm, &request.secret).await?;
     let (subject, key) = parse_request(scm, &token, &request.role, &request.id, &request.signing_request)?;
     let enrollee = sign_for_joining_node(scm, &subject, &key, request.clock_ms)?;
     submit(scm, SecurityChange::Enroll { enrollee, token_hash: Some(token.hash) }).await?;
@@ -30,7 +31,7 @@ pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, I
 
 /// Exchanges one use of a join token for the certificates of a host, and returns them with their IDs.
 pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(Vec<String>, JoinedHost)> {
-    let token = find_token(scm, &request.secret)?;
+    let token = find_token(scm, &request.secret).await?;
     if !request.host.is_empty() {
         ozone_rpc::address::check_host("cluster.host", &request.host)?;
     }
@@ -64,9 +65,10 @@ pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(V
 }
 
 /// Returns the token with this secret. One that is no longer usable still serves the retry of a join that succeeded.
-fn find_token(scm: &Scm, secret: &[u8]) -> Result<Token> {
+async fn find_token(scm: &Scm, secret: &[u8]) -> Result<Token> {
     active_root(&secrets(scm)?)?;
     let hash = tokens::hash(secret);
+    join_secrets::store_token(scm, &hash).await?;
     read(scm, |view| match Token::get(view, &Token::name(&hash))? {
         Some(token) if token.hash == hash => Ok(token),
         _ => usable_token(view, &hash, scm.now_ms()),

@@ -56,6 +56,25 @@ async fn one_use_yields_each_role_of_the_scope_at_most_once() {
 }
 
 #[tokio::test]
+async fn join_secret_yields_only_its_roles_any_number_of_times() {
+    let cluster = TestCluster::start().await;
+    let tls = Tls::unverified();
+    assert_eq!(cluster.prove_root_over(&tls, "manager").await.unwrap_err().code, ErrorCode::Unauthenticated);
+    for (scope, allowed, refused) in [("datanode", "datanode", "s3g"), ("host", "s3g httpfs", "scm")] {
+        let token = cluster.prove_root_over(&tls, scope).await.unwrap();
+        for _ in 0..2 {
+            join(&cluster, &token, requests(allowed)).await.unwrap();
+        }
+        for roles in [refused, "om", "console", "admin"] {
+            assert_eq!(join(&cluster, &token, requests(roles)).await.unwrap_err().code, ErrorCode::PermissionDenied);
+        }
+        let error = super::tokens::revoke(&cluster.scm, &token.expose()).await.unwrap_err();
+        assert!(error.message.contains("replace its file"), "{error}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn https_certificate_has_only_the_callers_names_and_no_role() {
     let cluster = TestCluster::start().await;
     let gateway = cluster.member(ozone_rpc::pki::CertificateRole::S3Gateway, "s3g-192.0.2.1-0a1b2c3d");

@@ -36,11 +36,8 @@ pub(crate) async fn issue(
     let secrets = secrets(scm)?;
     let root = active_root(&secrets)?;
     let lifetime_ms = scm.config.certificate_lifetime.as_millis();
-    let certificate = authority(root)?.issue_for_hosts(&hosts, &key, scm.common_clock_ms(), lifetime_ms)?;
-    Ok(IssuedCertificate {
-        chain: certificate.to_pem() + &root.cross_certificates.concat(),
-        roots: roots_pem(&secrets),
-    })
+    let chain = authority(root)?.issue_for_hosts(scm.cluster, &hosts, &key, scm.common_clock_ms(), lifetime_ms)?;
+    Ok(IssuedCertificate { chain: chain + &root.cross_certificates.concat(), roots: roots_pem(&secrets) })
 }
 
 /// Keeps loopback, the names that the settings give to the caller's role, the host under which the caller joined with

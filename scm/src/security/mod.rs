@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 #[cfg(test)]
 mod host_test;
 pub(crate) mod https;
+pub(crate) mod join_secrets;
 pub(crate) mod report;
 pub(crate) mod rotation;
 #[cfg(test)]

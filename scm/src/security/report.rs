@@ -6,7 +6,7 @@ use ozone_common::Result;
 use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{CertificateInfo, CertificateList, KeyInfo, ListCertificates, RootInfo, SecurityReport};
 
-use super::{read, trust};
+use super::{authority, read, trust};
 use crate::core::security::Failure;
 use crate::core::security::rotation::dependents;
 use crate::scm::Scm;
@@ -66,7 +66,10 @@ pub(crate) fn status(scm: &Scm) -> Result<SecurityReport> {
         let nodes = trust::live_nodes(scm, view, &secrets)?;
         let mut roots = Vec::new();
         for root in &secrets.roots {
+            let is_active = root.stage() == Stage::Active;
+            let https_root = if is_active { authority(root)?.https_root(scm.cluster)? } else { None };
             roots.push(RootInfo {
+                https_root: https_root.map(|root| root.certificate.to_pem()).unwrap_or_default(),
                 certificate: root.certificate.clone(),
                 fingerprint: root.fingerprint.clone(),
                 state: state_name(root.stage(), "RETIRING"),

@@ -11,7 +11,7 @@ use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_common::{Error, Result};
 use ozone_proto::scm::v1::RetireRoots;
-use ozone_rpc::pki::{Authority, BACKDATE_MS, CertificateRole, Subject};
+use ozone_rpc::pki::{Authority, BACKDATE_MS, Certificate, CertificateRole, Subject};
 use tokio_util::sync::CancellationToken;
 
 use super::trust::{self, LiveNode};
@@ -188,8 +188,8 @@ pub(super) fn successor(scm: &Scm, active: &Root) -> Result<(Root, String)> {
     // The group's date is never too early, so a clock that is behind cannot shorten the root's life.
     let now_ms = scm.now_ms();
     let next = Authority::generate(scm.cluster, now_ms, ROOT_LIFETIME_MS)?;
-    let cross_certificate = authority(active)?.cross_sign(scm.cluster, &next, scm.common_clock_ms())?.to_pem();
-    let chain = std::iter::once(cross_certificate).chain(active.cross_certificates.iter().cloned());
+    let links = authority(active)?.cross_sign(scm.cluster, &next, scm.common_clock_ms())?;
+    let chain = links.iter().map(Certificate::to_pem).chain(active.cross_certificates.iter().cloned());
     let root = Root {
         private_key: next.key.to_pem(),
         cross_certificates: chain.take(CROSS_CERTIFICATES_MAX).collect(),

@@ -6,6 +6,7 @@ use ozone_common::Result;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::KeyRing;
+use ozone_common::peer::write_private;
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::enrollment_client::EnrollmentClient;
 use ozone_proto::scm::v1::heartbeats_client::HeartbeatsClient;
@@ -66,8 +67,12 @@ impl TestCluster {
         seed: wire::AuthoritySeed,
         authority: Authority,
     ) -> Self {
+        for scope in ["datanode", "host"] {
+            write_private(&directory.path().join(scope), scope.repeat(8).as_bytes()).unwrap();
+        }
         let config = Config {
             data: directory.path().join("scm"),
+            join_secrets: Some(directory.path().to_owned()),
             seed: Some(seed),
             security_enabled: true,
             disk_reserve: ozone_common::config::ByteSize::mib(1),
@@ -135,6 +140,15 @@ impl TestCluster {
         };
         let response = EnrollmentClient::new(self.channel(tls).await?).join(request).await;
         Ok(response.map_err(|status| from_status(&status))?.into_inner())
+    }
+
+    /// Returns the token that the join secret of `scope` stands for.
+    pub(crate) async fn prove_root_over(&self, tls: &Tls, scope: &str) -> Result<JoinToken> {
+        let secret: ozone_rpc::pki::JoinSecret = scope.repeat(8).parse()?;
+        let request = wire::ProveRootRequest { token_hash: secret.token_hash().to_vec().into(), nonce: "n".into() };
+        let response = EnrollmentClient::new(self.channel(tls).await?).prove_root(request).await;
+        let proved = response.map_err(|status| from_status(&status))?.into_inner();
+        Ok(secret.token(proved.root.parse()?, b"n", &proved.proof).unwrap())
     }
 
     pub(crate) async fn join_host_over(

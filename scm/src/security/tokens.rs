@@ -8,7 +8,7 @@ use ozone_proto::scm::v1::{CreateJoinToken, CreatedJoinToken, JoinTokenInfo, Joi
 use ozone_rpc::pki::{JoinToken, Subject, TokenScope};
 use ring::digest::{SHA256, digest};
 
-use super::{active_root, addresses, read, secrets, submit};
+use super::{active_root, addresses, join_secrets, read, secrets, submit};
 use crate::core::security::SecurityChange;
 use crate::core::security::holders::TOKEN_TTL_MAX_MS;
 use crate::scm::{Scm, storage_error};
@@ -84,7 +84,11 @@ pub(crate) fn list(scm: &Scm) -> Result<JoinTokenList> {
 }
 
 pub(crate) async fn revoke(scm: &Scm, name: &str) -> Result<()> {
-    submit(scm, SecurityChange::DeleteToken(name_of(name))).await
+    let name = name_of(name);
+    if read(scm, |view| Ok(Token::get(view, &name)?))?.is_some_and(|token| token.created_by == join_secrets::CREATOR) {
+        return Err(Error::invalid("this token stands for a join secret; replace its file in `scm.join_secrets`"));
+    }
+    submit(scm, SecurityChange::DeleteToken(name)).await
 }
 
 /// Returns the name of the token that an admin identified by its name or its whole text. Any other text may be part of

@@ -61,10 +61,11 @@ const OPERATIONS: [(&str, &str); 10] = [
     ("admin scm", "issue_certificate checkpoint"),
 ];
 /// The callers that may call the other gRPC methods.
-const METHODS: [(&str, &str); 7] = [
+const METHODS: [(&str, &str); 8] = [
     ("Heartbeats.Stream", "datanode"),
     ("Enrollment.Join", "anonymous user om scm datanode s3g httpfs console admin"),
     ("Enrollment.JoinHost", "anonymous user om scm datanode s3g httpfs console admin"),
+    ("Enrollment.ProveRoot", "anonymous user om scm datanode s3g httpfs console admin"),
     ("Members.Talk", "scm"),
     ("Members.FetchSnapshot", "scm"),
     ("Members.Describe", "scm"),
@@ -145,6 +146,7 @@ async fn call_method(cluster: &TestCluster, method: &str, tls: &Tls, n: u8) -> R
             let token = cluster.token("host", 1, "").await;
             return cluster.join_host_over(tls, &token, Vec::new()).await.map(drop);
         }
+        "Enrollment.ProveRoot" => return cluster.prove_root_over(tls, "host").await.map(drop),
         "Members.Talk" => {
             let first = raft::MessageBatch { greeting: Some(greeting), messages: Vec::new() };
             members.talk(tokio_stream::once(first)).await.map(drop)

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use ozone_common::Result;
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_proto::scm::v1::enrollment_server::{Enrollment, EnrollmentServer};
-use ozone_proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost};
+use ozone_proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, ProveRootRequest, RootProof};
 use ozone_rpc::pki::Subject;
 use ozone_rpc::status::to_status;
 use tonic::{Request, Response, Status};
 
 use crate::scm::Scm;
-use crate::security::{self, certificates, tokens};
+use crate::security::{self, certificates, join_secrets, tokens};
 use crate::tables::security::Token;
 
 /// LIMIT: the maximum size of a join request, in bytes. That is enough for a host with 64 datanodes.
@@ -45,6 +45,13 @@ impl Enrollment for EnrollmentService {
         let who = outcome.as_ref().map(|(ids, _)| ids.join(",")).unwrap_or_default();
         audit(&who, "host", &request.secret, Outcome::from(&outcome), client);
         outcome.map(|(_, joined)| Response::new(joined)).map_err(to_status)
+    }
+
+    async fn prove_root(&self, request: Request<ProveRootRequest>) -> Result<Response<RootProof>, Status> {
+        let request = request.into_inner();
+        self.0.require_leader().await.map_err(to_status)?;
+        security::prepare(&self.0).await.map_err(to_status)?;
+        join_secrets::prove_root(&self.0, &request).await.map(Response::new).map_err(to_status)
     }
 }
 

@@ -7,11 +7,13 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, Result};
-use ozone_rpc::pki::{Certificate, CertificateRole, Fingerprint, JoinToken, SigningRequest, Subject, files};
+use ozone_rpc::pki::{
+    Certificate, CertificateRole, Fingerprint, JoinSecret, JoinToken, SigningRequest, Subject, files,
+};
 
 use super::directory::{Directory, TRUST};
 use super::identity::Identity;
-use super::join::join_host;
+use super::join::{join_host, token_for};
 use super::{Agent, Holder, Issuer};
 use crate::known_managers::{self, KnownManagers};
 use crate::{Role, Settings};
@@ -351,6 +353,19 @@ impl<'a> HostCertificates<'a> {
         Ok(revoked)
     }
 
+    fn scm_addresses(&self) -> Vec<String> {
+        self.roles().first().map(|role| self.settings.scm_addresses(*role)).unwrap_or_default()
+    }
+
+    /// Joins as [`Self::join`] does, with the token that `secret` stands for.
+    ///
+    /// # Errors
+    /// Also fails if the SCM does not have the secret.
+    pub async fn join_with_secret(&self, secret: &JoinSecret) -> Result<Vec<Role>> {
+        let token = token_for(&self.scm_addresses(), secret, self.env).await?;
+        self.join(&[], &token).await
+    }
+
     /// Exchanges `token` for the certificates that are missing, invalid, revoked or from a retired root, and returns
     /// their roles. `addresses` are those of SCMs; if there are none, the settings provide them.
     ///
@@ -358,7 +373,7 @@ impl<'a> HostCertificates<'a> {
     /// Fails without changing a certificate if the SCM refuses the token, or if the host belongs to another cluster.
     pub async fn join(&self, addresses: &[String], token: &JoinToken) -> Result<Vec<Role>> {
         let identities = self.identities()?;
-        let configured = identities.first().map(|(role, _)| self.settings.scm_addresses(*role)).unwrap_or_default();
+        let configured = self.scm_addresses();
         let addresses = if addresses.is_empty() { configured.as_slice() } else { addresses };
         let held_ids = identities.iter().flat_map(|(role, identity)| match identity {
             Some(identity) => Some(identity.subject.id.clone()),
@@ -473,7 +488,7 @@ impl<'a> HostCertificates<'a> {
         let current = Directory::new(&self.base.join(ADMIN_DIRECTORY), self.env).identity()?;
         let admin = self.admin(current.as_ref().map(|identity| identity.subject.id.as_str()));
         issuer.refresh(&admin, &self.settings.scm)?;
-        Directory::new(self.base, self.env).save_roots(&issuer.roots())?;
+        Directory::new(self.base, self.env).save_roots(&issuer.client_roots()?)?;
         self.copy_seed()
     }
 

@@ -34,12 +34,13 @@ pub(super) struct Https {
     directory: Directory,
     fallback: Fallback,
     env: Env,
-    current: Option<Certificate>,
-    /// The names of the request that yielded `current`.
+    /// The chain that the role serves, which is empty until it has a certificate.
+    chain: Vec<Certificate>,
+    /// The names of the request that yielded the certificate.
     requested: Vec<String>,
-    /// If `current` lacks some of those: when to ask again, and the length of that pause.
+    /// If the certificate lacks some of those: when to ask again, and the length of that pause.
     incomplete: Option<(Instant, Duration)>,
-    /// Since when the replacements lack a name that `current` has.
+    /// Since when the replacements lack a name that the certificate has.
     losing_since: Option<Instant>,
     next_attempt: Instant,
 }
@@ -53,12 +54,13 @@ impl Https {
         fallback: Fallback,
         env: Env,
     ) -> Self {
-        let serve = |(mut chain, key): (Vec<Certificate>, _)| served.set(&chain, &key).map(|()| chain.swap_remove(0));
-        let current = directory.https().and_then(|stored| stored.map(serve).transpose()).unwrap_or_else(|error| {
+        let serve = |(chain, key): (Vec<Certificate>, PrivateKey)| served.set(&chain, &key).map(|()| chain);
+        let stored = directory.https().and_then(|stored| stored.map_or(Ok(Vec::new()), serve));
+        let chain = stored.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to load the HTTPS certificate; replacing it");
-            None
+            Vec::new()
         });
-        let requested = current.as_ref().map(|current| current.hosts.clone()).unwrap_or_default();
+        let requested = chain.first().map(|current| current.hosts.clone()).unwrap_or_default();
         let next_attempt = Instant::now();
         Self {
             names,
@@ -66,7 +68,7 @@ impl Https {
             directory,
             fallback,
             env,
-            current,
+            chain,
             requested,
             incomplete: None,
             losing_since: None,
@@ -74,17 +76,17 @@ impl Https {
         }
     }
 
-    /// Returns whether the certificate is valid, and is from the same root as the role's own.
+    /// Returns whether the certificate is valid, and leads to the root of the role's own.
     pub fn is_usable(&self, role: &Identity) -> bool {
-        let now_ms = self.env.clock.now_ms();
-        self.current.as_ref().is_some_and(|it| is_valid(it, now_ms) && it.issuer == role.certificate().issuer)
+        self.chain.first().is_some_and(|current| is_valid(current, self.env.clock.now_ms()))
+            && self.chain.iter().any(|link| link.issuer == role.certificate().issuer)
     }
 
     /// Replaces the certificate if it is unusable, is due for renewal, or has other names than the role.
     pub async fn renew_if_due(&mut self, role: &Identity, scm: &Scm) -> Result<()> {
         let now = Instant::now();
         let names = self.names.current();
-        let is_fresh = self.current.as_ref().is_some_and(|current| !is_due(current, self.env.clock.now_ms()));
+        let is_fresh = self.chain.first().is_some_and(|current| !is_due(current, self.env.clock.now_ms()));
         let has_names = names == self.requested && self.incomplete.is_none_or(|(retry, _)| now < retry);
         if self.is_usable(role) && is_fresh && has_names || now < self.next_attempt {
             return Ok(());
@@ -92,12 +94,12 @@ impl Https {
         self.next_attempt = now + PAUSE;
         let key = PrivateKey::generate()?;
         let pem = self.request(role, &names, &key, scm).await?;
-        let mut chain = Certificate::from_pem(&pem)?;
+        let chain = Certificate::from_pem(&pem)?;
         if !is_valid(&chain[0], self.env.clock.now_ms()) {
             return Err(Error::invalid("the new certificate is not valid at this host's time; synchronize the clocks"));
         }
         let is_lost = |name: &String| names.contains(name) && !chain[0].hosts.contains(name);
-        let valid = self.current.as_ref().filter(|current| is_valid(current, self.env.clock.now_ms()));
+        let valid = self.chain.first().filter(|current| is_valid(current, self.env.clock.now_ms()));
         let loses_name = valid.is_some_and(|current| current.hosts.iter().any(is_lost));
         if loses_name && now < *self.losing_since.get_or_insert(now) + LOSS_GRACE {
             return Ok(());
@@ -105,7 +107,7 @@ impl Https {
         self.losing_since = None;
         // ORDER: the role serves the certificate even if its disk is full.
         self.served.set(&chain, &key)?;
-        let certificate = chain.swap_remove(0);
+        let certificate = &chain[0];
         let refused: Vec<&String> = names.iter().filter(|name| !certificate.hosts.contains(name)).collect();
         tracing::info!(names = ?certificate.hosts, serial = certificate.serial, "obtained an HTTPS certificate");
         self.incomplete = (!refused.is_empty()).then(|| {
@@ -117,7 +119,7 @@ impl Https {
             let pause = self.incomplete.map_or(INCOMPLETE_PAUSE_MIN, |(_, pause)| INCOMPLETE_PAUSE_MAX.min(2 * pause));
             (now + pause, pause)
         });
-        self.current = Some(certificate);
+        self.chain = chain;
         self.requested = names;
         let directory = self.directory.clone();
         blocking(move || directory.save_https(&pem, &key)).await

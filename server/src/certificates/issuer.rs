@@ -142,6 +142,17 @@ impl Issuer {
         [self.seed.root.as_str(), self.seed.other_roots.as_str()].concat()
     }
 
+    /// Returns the CA file for clients. An HTTPS root comes first, because `keytool` imports only one certificate.
+    pub(super) fn client_roots(&self) -> Result<String> {
+        let https_root =
+            if self.seed.root_key.is_empty() { None } else { self.authority()?.https_root(self.cluster)? };
+        Ok(https_root.map(|root| root.certificate.to_pem()).unwrap_or_default() + &self.roots())
+    }
+
+    fn authority(&self) -> Result<Authority> {
+        Ok(Authority { certificate: self.root()?, key: PrivateKey::from_pem(&self.seed.root_key)? })
+    }
+
     /// Issues a certificate with the lifetime that `config` sets for `role`.
     pub(super) fn issue(&self, role: CertificateRole, id: &str, config: &ozone_scm::Config) -> Result<Identity> {
         let lifetime = match role {
@@ -152,7 +163,7 @@ impl Issuer {
             let text = "this host's SCM has been revoked, so the host issues no certificates; run `ozone join`";
             return Err(ozone_common::Error::new(ozone_common::ErrorCode::Unauthenticated, text));
         }
-        let authority = Authority { certificate: self.root()?, key: PrivateKey::from_pem(&self.seed.root_key)? };
+        let authority = self.authority()?;
         let subject = Subject::new(self.cluster, role, id)?;
         let (certificate, key) = authority.issue_with_key(&subject, self.env.clock.now_ms(), lifetime.as_millis())?;
         Identity::new(&(certificate.to_pem() + &self.seed.cross_certificates), key)
@@ -169,11 +180,12 @@ impl Issuer {
         if self.seed.root_key.is_empty() || self.root()?.name != sibling.issuer {
             return Ok(None);
         }
-        let authority = Authority { certificate: self.root()?, key: PrivateKey::from_pem(&self.seed.root_key)? };
+        let authority = self.authority()?;
         let key = SigningRequest::from_der(&request.signing_request)?;
         let lifetime_ms = config.certificate_lifetime.as_millis();
-        let certificate = authority.issue_for_hosts(&request.hosts, &key, self.env.clock.now_ms(), lifetime_ms)?;
-        Ok(Some(certificate.to_pem() + &self.seed.cross_certificates))
+        let now_ms = self.env.clock.now_ms();
+        let chain = authority.issue_for_hosts(self.cluster, &request.hosts, &key, now_ms, lifetime_ms)?;
+        Ok(Some(chain + &self.seed.cross_certificates))
     }
 
     /// Returns whether `role` gets a trust file. A role without one waits for its keys from the SCM.

@@ -1,18 +1,21 @@
 //! Exchanges a join token for a certificate.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ozone_client::proto::scm::v1::enrollment_client::EnrollmentClient;
-use ozone_client::proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost};
+use ozone_client::proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, ProveRootRequest};
+use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::read_private;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::address::host_of;
-use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey, TokenScope};
+use ozone_rpc::pki::{CertificateRole, JoinSecret, JoinToken, PrivateKey, TokenScope};
 use ozone_rpc::tls::{Tls, is_expiry};
 use ozone_rpc::{channel, status};
 use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use super::{REQUEST_TIMEOUT, STARTUP_TIMEOUT};
 
@@ -20,6 +23,8 @@ use super::{REQUEST_TIMEOUT, STARTUP_TIMEOUT};
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// LIMIT: the maximum size of a token file, in bytes.
 const TOKEN_FILE_MAX: u64 = 4096;
+
+type Client = EnrollmentClient<Channel>;
 
 /// Where a role finds its join token. A role that has a valid certificate does not read it.
 #[derive(Clone)]
@@ -38,17 +43,33 @@ impl TokenSource {
     pub fn read(&self) -> Result<JoinToken> {
         match self {
             Self::Text(text) => text.parse(),
-            Self::File(path) => {
-                read_private(path, TOKEN_FILE_MAX).map_err(|error| Error::invalid(error.to_string()))?.parse()
-            }
+            Self::File(path) => read_file(path)?.parse(),
         }
     }
 }
 
-#[derive(Clone)]
-enum Request {
-    Role(JoinRequest),
-    Host(JoinHostRequest),
+fn read_file(path: &Path) -> Result<String> {
+    read_private(path, TOKEN_FILE_MAX).map_err(|error| Error::invalid(error.to_string()))
+}
+
+/// Reads a join secret from a private file.
+///
+/// # Errors
+/// Fails if the secret is too short, or if its file is unreadable or not private.
+pub fn load_join_secret(path: &Path) -> Result<JoinSecret> {
+    read_file(path)?.parse()
+}
+
+/// Returns the token that `secret` stands for, with the root that the leader of the SCMs at `addresses` proves.
+pub(super) async fn token_for(addresses: &[String], secret: &JoinSecret, env: &Env) -> Result<JoinToken> {
+    let mut nonce = [0; 32];
+    env.rng.fill(&mut nonce);
+    let request = &ProveRootRequest { token_hash: secret.token_hash().to_vec().into(), nonce: nonce.to_vec().into() };
+    let send = |mut scm: Client| async move { scm.prove_root(request.clone()).await };
+    let proved = call_leader(addresses, &Tls::unverified(), send).await?;
+    secret.token(proved.root.parse()?, &nonce, &proved.proof).ok_or_else(|| {
+        Error::new(ErrorCode::Unauthenticated, "the server at the SCM's address does not have the join secret")
+    })
 }
 
 /// Requests a certificate for `key` from the leader of the SCMs at `addresses`. An empty `id` lets the SCM choose.
@@ -60,15 +81,15 @@ pub(super) async fn join(
     key: &PrivateKey,
     clock_ms: u64,
 ) -> Result<IssuedCertificate> {
-    let request = JoinRequest {
+    let request = &JoinRequest {
         secret: token.secret.to_vec().into(),
         signing_request: key.signing_request()?.into(),
         role: role.name().to_owned(),
         id: id.to_owned(),
         clock_ms,
     };
-    let mut joined = call_leader(addresses, token, Request::Role(request)).await?;
-    joined.certificates.pop().ok_or_else(|| Error::internal("the SCM's response has no certificate"))
+    let send = |mut scm: Client| async move { scm.join(request.clone()).await };
+    call_leader(addresses, &Tls::pinned(token.root), send).await
 }
 
 /// What a join token tells a host about its cluster.
@@ -100,25 +121,27 @@ impl Invitation {
 /// Sends `request` with the secret of `token`. Without roles, this only describes the cluster.
 pub(super) async fn join_host(addresses: &[String], token: &JoinToken, request: JoinHostRequest) -> Result<JoinedHost> {
     let count = request.roles.len();
-    let request = JoinHostRequest { secret: token.secret.to_vec().into(), ..request };
-    let joined = call_leader(addresses, token, Request::Host(request)).await?;
+    let request = &JoinHostRequest { secret: token.secret.to_vec().into(), ..request };
+    let send = |mut scm: Client| async move { scm.join_host(request.clone()).await };
+    let joined = call_leader(addresses, &Tls::pinned(token.root), send).await?;
     match joined.certificates.len() {
         issued if issued == count => Ok(joined),
         issued => Err(Error::internal(format!("the SCM issued {issued} certificates instead of {count}"))),
     }
 }
 
-/// Sends `request` to the leader. The token's secret is sent only to an SCM whose certificate leads to the root that
-/// the token names.
-async fn call_leader(addresses: &[String], token: &JoinToken, request: Request) -> Result<JoinedHost> {
-    let tls = Tls::pinned(token.root);
+/// Calls the leader with `send`, which gets only a connection to an SCM that `tls` has accepted.
+async fn call_leader<T, F>(addresses: &[String], tls: &Tls, send: impl Fn(Client) -> F + Copy) -> Result<T>
+where
+    F: Future<Output = std::result::Result<Response<T>, Status>>,
+{
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         let mut failures = Vec::new();
         let mut candidates = addresses.to_vec();
         while let Some(address) = candidates.get(failures.len()).cloned() {
-            let error = match call(&address, &tls, request.clone()).await {
-                Ok(Ok(issued)) => return Ok(issued),
+            let error = match call(&address, tls, send).await {
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) if !is_transient(&error) => return Err(error),
                 Ok(Err(error)) | Err(error) => error,
             };
@@ -138,21 +161,14 @@ async fn call_leader(addresses: &[String], token: &JoinToken, request: Request) 
 }
 
 /// Calls one SCM. The outer error is a failure to connect, and the inner one is the result of the call.
-async fn call(address: &str, tls: &Tls, request: Request) -> Result<Result<JoinedHost>> {
+async fn call<T, F>(address: &str, tls: &Tls, send: impl Fn(Client) -> F) -> Result<Result<T>>
+where
+    F: Future<Output = std::result::Result<Response<T>, Status>>,
+{
     let channel = channel::connect(address, REQUEST_TIMEOUT, Some(tls), CertificateRole::Scm).await?;
-    let mut client = EnrollmentClient::new(channel);
-    let response = async {
-        match request {
-            Request::Role(request) => {
-                let issued = client.join(request).await;
-                issued.map(|issued| JoinedHost { certificates: vec![issued.into_inner()], ..JoinedHost::default() })
-            }
-            Request::Host(request) => client.join_host(request).await.map(|joined| joined.into_inner()),
-        }
-    };
-    let response = timeout(REQUEST_TIMEOUT, response).await;
+    let response = timeout(REQUEST_TIMEOUT, send(EnrollmentClient::new(channel))).await;
     let response = response.map_err(|_| Error::new(ErrorCode::Unavailable, format!("{address} did not respond")))?;
-    Ok(response.map_err(|status| match status::from_status(&status) {
+    Ok(response.map(Response::into_inner).map_err(|status| match status::from_status(&status) {
         // An SCM that is still joining its group does not have this service. A real refusal has details.
         error if error.code == ErrorCode::NotSupported && status.details().is_empty() => {
             Error::new(ErrorCode::Unavailable, format!("{address} does not issue certificates yet"))
@@ -168,7 +184,6 @@ fn is_transient(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::env::Env;
     use ozone_common::id::ClusterId;
     use ozone_rpc::grpc;
     use ozone_rpc::pki::{Authority, Subject};
@@ -188,7 +203,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let (routes, limits, stop) = (grpc::Routes::default(), grpc::Limits::default(), CancellationToken::new());
         tokio::spawn(grpc::serve(listener, channel::server(), routes, limits, Some(tls.clone()), stop));
-        let error = call(&address, &tls, Request::Host(JoinHostRequest::default())).await.unwrap().unwrap_err();
+        let send = |mut scm: Client| async move { scm.join_host(JoinHostRequest::default()).await };
+        let error = call(&address, &tls, send).await.unwrap().unwrap_err();
         assert!(is_transient(&error) && error.message.contains("certificates yet"), "{error}");
     }
 }

@@ -36,7 +36,7 @@ pub(crate) use agent::Agent;
 pub(crate) use directory::TRUST;
 pub use host::{ADMIN_DIRECTORY, HostCertificates};
 pub use issuer::{Holder, Issuer};
-pub use join::{Invitation, TokenSource};
+pub use join::{Invitation, TokenSource, load_join_secret};
 use ozone_common::{Error, Result};
 pub(crate) use reseed::Reseed;
 pub(crate) use restore::RestoredCertificates;

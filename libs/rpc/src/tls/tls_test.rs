@@ -125,7 +125,7 @@ async fn old_roots_and_pins_work_after_a_rotation() {
     let om = node(&old, Role::Om, "om1");
     let (leaf, key) = new.issue_with_key(&om.subject().unwrap(), now_ms, DAY_MS).unwrap();
     om.set_roots(vec![new.certificate.clone(), old.certificate.clone()]).unwrap();
-    om.set_identity(vec![leaf, old.cross_sign(CLUSTER, &new, now_ms).unwrap()], &key).unwrap();
+    om.set_identity([vec![leaf], old.cross_sign(CLUSTER, &new, now_ms).unwrap()].concat(), &key).unwrap();
     for root in [&old.certificate, &new.certificate] {
         assert!(connect(&Tls::client(vec![root.clone()]).unwrap(), &om).await.0.is_ok());
         assert!(connect(&Tls::pinned(root.fingerprint()), &om).await.0.is_ok());

@@ -70,6 +70,11 @@ impl Verifier {
                 store.add(root.clone())?;
                 Ok(Arc::new(store))
             }
+            Trust::Unverified => {
+                let mut store = RootCertStore::empty();
+                store.add_parsable_certificates(intermediates.iter().cloned());
+                Ok(Arc::new(store))
+            }
         }
     }
 
