@@ -291,7 +291,7 @@ impl Connection {
     /// Audits that the peer failed to authenticate.
     fn audit_refusal(&self, error: &Error) {
         let is_encrypted = self.protection == Some(Protection::Privacy);
-        let origin = Origin { address: self.peer, owner: SocketOwner::Unknown, protocol: Protocol::Hdfs, is_encrypted };
+        let origin = Origin::new(self.peer, SocketOwner::Unknown, Protocol::Hdfs, is_encrypted);
         auth::audit_refusal(origin, "", &error.clone().into());
     }
 

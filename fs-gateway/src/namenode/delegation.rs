@@ -28,14 +28,13 @@ pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> HdfsResult<
 /// Issues the token for `ozone login`, with which its owner can also create access keys.
 pub async fn get_login(call: &Call) -> HdfsResult<GetDelegationTokenResponse> {
     if call.caller.method != AuthMethod::Kerberos {
-        let error = HdfsError::new(Exception::AccessControl, "a login requires Kerberos authentication".to_owned());
-        audit_refusal_with_key(call.caller.origin, &call.user, call.caller.access_key.as_deref(), &error);
-        return Err(error);
+        return Err(refuse(call, "a login requires Kerberos authentication"));
     }
     issue(call, IssueToken { renewer: String::new(), login: true }).await
 }
 
 async fn issue(call: &Call, request: IssueToken) -> HdfsResult<GetDelegationTokenResponse> {
+    require_privacy(call)?;
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
     // The client sets the service to the address under which it knows this gateway.
     let kind = HDFS_KIND.into();
@@ -46,12 +45,14 @@ async fn issue(call: &Call, request: IssueToken) -> HdfsResult<GetDelegationToke
 
 pub async fn renew(call: &Call, request: TokenRequest) -> HdfsResult<RenewDelegationTokenResponse> {
     reject_token_auth(call, "renewed")?;
+    require_privacy(call)?;
     let Token { identifier, password, .. } = request.token;
     let renewed = call.fs.client().renew_token(&call.ctx, RenewToken { identifier, password }).await?;
     Ok(RenewDelegationTokenResponse { new_expiry_time: renewed.expires_ms })
 }
 
 pub async fn cancel(call: &Call, request: TokenRequest) -> HdfsResult<Void> {
+    require_privacy(call)?;
     let Token { identifier, password, .. } = request.token;
     call.fs.client().cancel_token(&call.ctx, CancelToken { identifier, password }).await?;
     Ok(Void {})
@@ -71,11 +72,27 @@ fn renewer_name(call: &Call, renewer: &str) -> HdfsResult<String> {
 fn reject_token_auth(call: &Call, action: &str) -> HdfsResult<()> {
     match call.caller.method {
         AuthMethod::Simple | AuthMethod::Kerberos => Ok(()),
-        AuthMethod::Token => {
-            let text = format!("a delegation token cannot be {action} for a client that authenticated by token");
-            let error = HdfsError::new(Exception::AccessControl, text);
-            audit_refusal_with_key(call.caller.origin, &call.user, call.caller.access_key.as_deref(), &error);
-            Err(error)
-        }
+        AuthMethod::Token => Err(refuse(
+            call,
+            &format!("a delegation token cannot be {action} for a client that authenticated by token"),
+        )),
     }
+}
+
+/// Refuses a call that has a token's password in its request or response, if others on the network can read it. SIMPLE
+/// authentication cannot encrypt, and an admin who allows it trusts the network.
+fn require_privacy(call: &Call) -> HdfsResult<()> {
+    if call.caller.origin.is_private || call.caller.method == AuthMethod::Simple {
+        return Ok(());
+    }
+    let text = "delegation tokens travel between hosts only encrypted; put `privacy` first in the client's \
+                hadoop.rpc.protection";
+    Err(refuse(call, text))
+}
+
+/// Audits a refusal, and returns its error.
+fn refuse(call: &Call, reason: &str) -> HdfsError {
+    let error = HdfsError::new(Exception::AccessControl, reason.to_owned());
+    audit_refusal_with_key(call.caller.origin, &call.user, call.caller.access_key.as_deref(), &error);
+    error
 }

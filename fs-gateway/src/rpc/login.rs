@@ -248,6 +248,7 @@ impl Login {
         let data_levels = &self.gateway.config.data_transfer_protection;
         let is_data_encrypted = data_levels.iter().min() == Some(&Protection::Privacy);
         self.origin.is_encrypted = negotiated.level == Protection::Privacy && is_data_encrypted;
+        self.origin.is_private |= negotiated.level == Protection::Privacy;
         self.state = state;
         Reaction { response: Some(RpcSasl { state: SUCCESS, token, ..RpcSasl::default() }), layer: negotiated.layer }
     }

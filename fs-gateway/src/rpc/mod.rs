@@ -83,7 +83,7 @@ async fn serve_connection(
     stream.set_nodelay(true)?;
     let addresses = ConnectionAddresses::from_stream(&stream)?;
     let owner = SocketOwner::of_peer(&stream);
-    let origin = Origin { address: addresses.client, owner, protocol: Protocol::Hdfs, is_encrypted: false };
+    let origin = Origin::new(addresses.client, owner, Protocol::Hdfs, false);
     let (read, write) = stream.into_split();
     let mut receiver = Receiver::new(read, &gateway, origin);
     let mut sender = Sender::new(write, gateway.config.message_timeout());

@@ -16,7 +16,7 @@ use ozone_common::Error;
 use ozone_common::delegation::{Token, verify_secret};
 use ozone_gssapi::{Acceptor, Mechanism};
 use ozone_rpc::connections::ConnectionHandle;
-use ozone_rpc::https::{may_carry_secret, plain_http_refusal};
+use ozone_rpc::https::plain_http_refusal;
 use ozone_rpc::login_throttle::Client;
 
 use super::browser;
@@ -60,7 +60,7 @@ impl Login<'_> {
                 && (caller.method != AuthMethod::Simple || self.gateway.config.always_issue_tokens)
         };
         let outcome = self.verify(claimed, response).await.and_then(|caller| match caller {
-            Some(caller) if gets_token(&caller) && !self.is_private() => self.require_privacy().map(|()| Some(caller)),
+            Some(caller) if gets_token(&caller) && !self.origin.is_private => Err(self.plain_refusal()),
             // A browser adds its address, cookies and tickets to the requests of any web page.
             Some(caller) if caller.method != AuthMethod::Token => {
                 browser::reject_web_pages(self.headers).map(|()| Some(caller))
@@ -93,8 +93,8 @@ impl Login<'_> {
     /// Returns `None` if the client should be asked for a Kerberos ticket.
     async fn verify(&self, claimed: Option<&str>, response: &mut LoginResponse) -> HdfsResult<Option<Caller>> {
         let Self { gateway, origin, .. } = *self;
-        if self.parameter("delegation").or(self.parameter("token")).is_some() {
-            self.require_privacy()?;
+        if self.parameter("delegation").or(self.parameter("token")).is_some() && !origin.is_private {
+            return Err(self.plain_refusal());
         }
         if let Some(text) = self.parameter("delegation") {
             let presented = Token::from_url_string(text)?;
@@ -122,22 +122,15 @@ impl Login<'_> {
         Ok(Some(caller))
     }
 
-    fn require_privacy(&self) -> HdfsResult<()> {
-        if self.is_private() {
-            return Ok(());
-        }
+    fn plain_refusal(&self) -> HdfsError {
         let host = self.headers.get(header::HOST).map_or(&b""[..], HeaderValue::as_bytes);
-        Err(refusal(&plain_http_refusal(host, self.gateway.config.https_port)))
-    }
-
-    fn is_private(&self) -> bool {
-        may_carry_secret(self.origin.is_encrypted, self.origin.address)
+        refusal(&plain_http_refusal(host, self.gateway.config.https_port))
     }
 
     /// Verifies the URL's signature or the cookie, one of which must be valid. Returns `None` if there is neither.
     fn verify_signed(&self) -> Option<HdfsResult<Caller>> {
         let signer = Signer::new(self.gateway);
-        let cookie = find_cookie(self.headers).filter(|_| self.is_private());
+        let cookie = find_cookie(self.headers).filter(|_| self.origin.is_private);
         let by_cookie = || cookie.map(|cookie| signer.verify_cookie(cookie, self.origin));
         match self.parameter(SIGNATURE_PARAMETER).map(|text| signer.verify_url(text, self.target, self.origin)) {
             Some(Ok(caller)) => Some(Ok(caller)),
@@ -157,7 +150,7 @@ impl Login<'_> {
             let reply = format!("{NEGOTIATE} {}", BASE64_STANDARD.encode(reply));
             response.headers.insert(header::WWW_AUTHENTICATE, header_value(reply)?);
         }
-        if !self.is_private() {
+        if !self.origin.is_private {
             return Ok(caller);
         }
         let cookie = Signer::new(self.gateway).cookie(&caller)?;

@@ -270,7 +270,7 @@ async fn dispatch(
     let Connection { handle, addresses, owner, is_encrypted } = connection;
     let is_trusted_proxy = gateway.config.trusted_proxies.iter().any(|range| range.contains(addresses.client));
     let is_encrypted = is_encrypted || is_trusted_proxy && is_forwarded_https(&head.headers);
-    let origin = Origin { address: addresses.client, owner, protocol: Protocol::WebHdfs, is_encrypted };
+    let origin = Origin::new(addresses.client, owner, Protocol::WebHdfs, is_encrypted);
     let target = Target { operation: &name, path: &path, doas: parameters.text("doas").unwrap_or_default() };
     let login = Login {
         gateway: &gateway,

@@ -7,6 +7,9 @@
 //! ```text
 //!   u=USER&p=AUTHENTICATED_USER&t=kerberos&e=EXPIRY_MS&s=HMAC
 //! ```
+//!
+//! Anyone on the network can read a plain HTTP request. A signature on such a connection is therefore valid only from
+//! the address to which it was issued.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -72,15 +75,16 @@ impl<'a> Signer<'a> {
         let [user, authenticated] = names.map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
         let claims = format!("u={user}&p={authenticated}&t=kerberos&e={}", self.now_ms + ttl_ms);
         let key = self.keys.current(Purpose::HdfsToken)?;
-        Ok(format!("{claims}&s={}", hex::encode(hmac::sign(key.hmac(), &signed_bytes(&claims, target)))))
+        let mac = hmac::sign(key.hmac(), &signed_bytes(&claims, target, caller.origin));
+        Ok(format!("{claims}&s={}", hex::encode(mac)))
     }
 
     fn verify(&self, text: &str, target: Option<Target<'_>>, origin: Origin) -> Result<Caller, &'static str> {
         let (claims, mac) = text.rsplit_once("&s=").ok_or(MALFORMED)?;
-        let signed = signed_bytes(claims, target);
+        let signed = signed_bytes(claims, target, origin);
         let mac = hex::decode(mac).map_err(|_| MALFORMED)?;
         if !self.keys.all(Purpose::HdfsToken).iter().any(|key| hmac::verify(key.hmac(), &signed, &mac).is_ok()) {
-            return Err("was not issued by this cluster for this request");
+            return Err("was not issued by this cluster for this request and client");
         }
         let field = |prefix: &str| {
             let value = claims.split('&').find_map(|pair| pair.strip_prefix(prefix)).ok_or(MALFORMED)?;
@@ -99,9 +103,10 @@ impl<'a> Signer<'a> {
 const MALFORMED: &str = "is malformed";
 
 /// Returns the input of the HMAC. The lengths make the encoding unambiguous.
-fn signed_bytes(claims: &str, target: Option<Target<'_>>) -> Vec<u8> {
+fn signed_bytes(claims: &str, target: Option<Target<'_>>, origin: Origin) -> Vec<u8> {
     let Some(Target { operation, path, doas }) = target else { return format!("{LABEL} cookie {claims}").into_bytes() };
-    format!("{LABEL} url {}:{operation}{}:{path}{}:{doas}{claims}", operation.len(), path.len(), doas.len())
+    let client = if origin.is_private { String::new() } else { format!(" from {}", origin.address.to_canonical()) };
+    format!("{LABEL}{client} url {}:{operation}{}:{path}{}:{doas}{claims}", operation.len(), path.len(), doas.len())
         .into_bytes()
 }
 
@@ -120,12 +125,7 @@ mod tests {
     use super::*;
     use crate::auth::Protocol;
 
-    const ORIGIN: Origin = Origin {
-        address: IpAddr::V4(Ipv4Addr::LOCALHOST),
-        owner: SocketOwner::Unknown,
-        protocol: Protocol::WebHdfs,
-        is_encrypted: true,
-    };
+    const ORIGIN: Origin = Origin::new(IpAddr::V4(Ipv4Addr::LOCALHOST), SocketOwner::Unknown, Protocol::WebHdfs, true);
     const CREATE: Target<'static> = Target { operation: "CREATE", path: "/a", doas: "alice" };
 
     fn ring(secret: u8) -> KeyRing {
@@ -143,6 +143,20 @@ mod tests {
         assert!(verify(&foreign, 0, &cookie).is_err());
         for index in 0..cookie.len() {
             assert!(verify(&keys, 0, &format!("{}{}", &cookie[..index], &cookie[index + 1..])).is_err(), "{index}");
+        }
+    }
+
+    #[test]
+    fn signed_url_on_plain_http_is_valid_only_from_the_address_that_got_it() {
+        let keys = ring(1);
+        let signer = Signer { keys: &keys, now_ms: 0 };
+        let origins = [(1, false), (2, false), (1, true), (2, true)].map(|(host, is_encrypted)| {
+            Origin::new(Ipv4Addr::new(192, 0, 2, host).into(), SocketOwner::Unknown, Protocol::WebHdfs, is_encrypted)
+        });
+        for (issued_to, expected) in [(0, [true, false, false, false]), (2, [false, false, true, true])] {
+            let caller = Caller::kerberos(origins[issued_to], "alice").unwrap();
+            let signature = signer.url_signature(&caller, CREATE).unwrap();
+            assert_eq!(origins.map(|origin| signer.verify_url(&signature, CREATE, origin).is_ok()), expected);
         }
     }
 

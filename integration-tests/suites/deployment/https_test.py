@@ -12,6 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from botocore.exceptions import ClientError
 
+from harness.hadoop import script
 from harness.machine import NETWORK
 from harness.program import give_files, run
 from harness.s3 import client, temporary_keys
@@ -37,6 +38,33 @@ class Get {
         for (var url : urls) {
             var connection = (java.net.HttpURLConnection) new java.net.URI(url).toURL().openConnection();
             System.out.println(connection.getResponseCode());
+        }
+    }
+}
+"""
+GET_TOKEN = """
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.security.UserGroupInformation;
+
+class GetToken {
+    public static void main(String[] arguments) throws Exception {
+        for (var level : new String[] {"authentication", "integrity", "privacy,authentication"}) {
+            var conf = new Configuration();
+            conf.set("hadoop.security.authentication", "kerberos");
+            conf.set("dfs.namenode.kerberos.principal", arguments[1]);
+            conf.set("hadoop.rpc.protection", level);
+            UserGroupInformation.setConfiguration(conf);
+            // Each user has a connection of her own.
+            var user = UserGroupInformation.getUGIFromTicketCache(System.getenv("KRB5CCNAME"), null);
+            var fs = user.doAs((java.security.PrivilegedExceptionAction<FileSystem>)
+                () -> FileSystem.newInstance(new java.net.URI(arguments[0]), conf));
+            fs.listStatus(new org.apache.hadoop.fs.Path("/"));
+            try {
+                System.out.println(level + ": " + fs.getDelegationToken("alice").getKind());
+            } catch (java.io.IOException error) {
+                System.out.println(level + ": " + error.getMessage().lines().findFirst().get());
+            }
         }
     }
 }
@@ -145,7 +173,7 @@ def test_a_new_cluster_serves_https_and_keeps_secrets_off_plain_http(java_instal
         check_gateways(host, keys, ca_file)
         for port in (S3, WEBHDFS):
             own = {host.name, host.address, "lb.test", "localhost", "127.0.0.1", "0:0:0:0:0:0:0:1"}
-            assert names(served(host, port, ca_file)) == own | ({"*.localhost"} if port == S3 else set())
+            assert names(served(host, port, ca_file)) == own
 
     # The printed commands work on another host.
     assert f"a copy of `{h1.certificates}/ca.pem`" in printed
@@ -245,9 +273,11 @@ def test_certificates_are_renewed_without_a_restart_and_yield_to_an_admins(netwo
 @pytest.fixture(scope="session")
 def kdc_installed(privileges):
     tool("krb5kdc")
+    # The first run downloads Hadoop, which a test with hosts cannot.
+    script("hadoop-client.sh", "-version")
 
 
-def test_kerberos_yields_a_cookie_or_a_token_only_over_https(kdc_installed, network, kdc, directory, cleanup):
+def test_kerberos_yields_a_reusable_secret_only_with_encryption(kdc_installed, network, kdc, directory, cleanup):
     host = Server(directory / "h1", f"{NETWORK}.254")
     cleanup.callback(host.kill)
     keytab = host.directory / "service.keytab"
@@ -270,6 +300,20 @@ def test_kerberos_yields_a_cookie_or_a_token_only_over_https(kdc_installed, netw
     assert f"use {secure}" in curl(plain + TOKEN)
     user = {"OZONE_CA_FILE": str(ca_file), "OZONE_SESSION_FILE": str(directory / "session")}
     assert "logged in as alice" in host.run(f"login {secure} --kerberos", **ticket, **user)
+
+    # Another host cannot use a redirect that it has seen on plain HTTP.
+    (other := Server(directory / "h2")).boot(network)
+    assert other.machine
+    response = curl(f"{plain}/webhdfs/v1/absent?op=OPEN&noredirect=true")
+    location = json.loads(response[response.rindex('{"Location"') :])["Location"]
+    assert request(location)[0] == 404
+    assert "was not issued by this cluster for this request and client" in other.machine.run(f"curl -sS '{location}'")
+
+    (source := directory / "GetToken.java").write_text(GET_TOKEN)
+    words = [kdc.java_option, source, f"hdfs://{host.address}:8020", f"nn/{host.address}@{kdc.realm}"]
+    *refused, issued = script("hadoop-client.sh", *words, variables=ticket).splitlines()[-3:]
+    assert all("put `privacy` first" in line for line in refused), refused
+    assert issued == "privacy,authentication: HDFS_DELEGATION_TOKEN"
 
 
 def test_a_port_in_use_leaves_plain_http_serving_and_shows_in_the_status(servers, cleanup):
