@@ -14,9 +14,9 @@ use ozone_iam::session::SessionKey;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_rpc::session::{PeerCredential, ReceivedProof, UserMethod, UserVerifier, VerifiedUser};
 
-use super::{AccessService, Context, reply};
+use super::{AccessService, Context, Shared, reply};
 use crate::core::describe_secret;
-use crate::core::identity::{delegation, key_times, revocation, user_state};
+use crate::core::identity::{delegation, key_times, origin, user_state};
 use crate::log::Log;
 use crate::tables;
 use crate::tables::secret::{OriginRow, SecretRow};
@@ -36,8 +36,7 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
         name,
         method,
         access_key: String::new(),
-        key_created_ms: 0,
-        token: Bytes::new(),
+        origin: Bytes::new(),
         session_key: String::new(),
         groups: Vec::new(),
         policy: String::new(),
@@ -49,26 +48,46 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
 
 impl<L: Log> UserVerifier for AccessService<L> {
     fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>> {
-        async move {
-            // The read is linearizable, so no credential is accepted after its revocation was acknowledged.
-            self.shared.log.read_barrier().await?;
-            let verified = match proof.method {
-                UserMethod::AccessKey => self.verify_access_key(&proof),
-                UserMethod::Session => self.verify_session(&proof),
-                UserMethod::DelegationToken => self.verify_delegation_token(&proof),
-            };
-            let admit = async {
-                let user = verified?;
-                self.shared.require_account(&user.name).await.map(|()| user)
-            };
-            admit.await.map_err(|error| denial_as(ErrorCode::Unauthenticated, error))
+        async move { Ok(self.verify_proof(proof).await?.0) }.boxed()
+    }
+}
+
+impl<L: Log> Shared<L> {
+    /// Fails with `PermissionDenied` if the certificate or the password from which `user` has `what` has ended. The
+    /// core checks the rest of an origin.
+    pub(crate) async fn require_origin(&self, user: &str, origin: &OriginRow, what: &str) -> Result<(), Error> {
+        let ended = |cause: String| Err(origin::ended(ErrorCode::PermissionDenied, what, cause));
+        if !origin.certificate.is_empty() && self.tls.as_ref().is_some_and(|tls| tls.is_revoked(&origin.certificate)) {
+            return ended(format!("certificate `{}` was revoked", origin.certificate));
         }
-        .boxed()
+        // A cache or a replica of the directory may still show an earlier time than the login has seen.
+        if let Some(recorded_ms) = origin.password_changed_ms
+            && recorded_ms < self.accounts.standing(user).await?.password_changed_ms
+        {
+            return ended(format!("the password of user `{user}` was changed"));
+        }
+        Ok(())
     }
 }
 
 impl<L: Log> AccessService<L> {
-    fn verify_access_key(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+    /// Returns the user who made `proof`, and the origin of her credential.
+    pub(super) async fn verify_proof(&self, proof: ReceivedProof) -> Result<(VerifiedUser, OriginRow), Error> {
+        // The read is linearizable, so no credential is accepted after its revocation was acknowledged.
+        self.shared.log.read_barrier().await?;
+        let verified = match proof.method {
+            UserMethod::AccessKey => self.verify_access_key(&proof),
+            UserMethod::Session => self.verify_session(&proof),
+            UserMethod::DelegationToken => self.verify_delegation_token(&proof),
+        };
+        let refuse = |error| denial_as(ErrorCode::Unauthenticated, error);
+        let (user, origin) = verified.map_err(refuse)?;
+        self.shared.require_account(&user.name).await.map_err(refuse)?;
+        self.shared.require_origin(&user.name, &origin, "the credential").await.map_err(refuse)?;
+        Ok((VerifiedUser { access_key: origin.access_key.clone(), origin: tables::encode(&origin), ..user }, origin))
+    }
+
+    fn verify_access_key(&self, proof: &ReceivedProof) -> Result<(VerifiedUser, OriginRow), Error> {
         let access_key = std::str::from_utf8(&proof.id).ok().filter(|key| key.len() <= USER_LENGTH_MAX);
         let access_key = access_key.ok_or_else(|| refusal("the access key is malformed"))?;
         let Some((name, secret, row)) = self.find_secret(access_key)? else {
@@ -77,18 +96,18 @@ impl<L: Log> AccessService<L> {
         if !proof.is_made_with(secret.as_bytes()) {
             return Err(refusal(format!("the secret of access key `{access_key}` is wrong or was replaced")));
         }
-        let expires_ms = self.admit_key(&name, access_key, &row)?;
-        let (access_key, key_created_ms) = (access_key.to_owned(), row.origin_ms());
-        Ok(VerifiedUser { access_key, key_created_ms, expires_ms, ..user(name, proof.method) })
+        key_times::require_unexpired(access_key, &row, self.shared.now_ms())?;
+        self.admit_key(&name, access_key, &row)?;
+        let expires_ms = if row.expires_ms == 0 { u64::MAX } else { row.expires_ms };
+        let origin = OriginRow { access_key: access_key.to_owned(), created_ms: row.origin_ms(), ..Default::default() };
+        Ok((VerifiedUser { expires_ms, ..user(name, proof.method) }, origin))
     }
 
-    /// Checks that an access key with a verified secret may be used, notes the use, and returns when the key expires.
-    fn admit_key(&self, user: &str, access_key: &str, row: &SecretRow) -> Result<u64, Error> {
-        let now_ms = self.shared.now_ms();
-        key_times::require_unexpired(access_key, row, now_ms)?;
+    /// Checks that the user of a verified access key is active, and notes the key's use.
+    fn admit_key(&self, user: &str, access_key: &str, row: &SecretRow) -> Result<(), Error> {
         self.require_active(user)?;
-        self.key_uses.note(access_key, row, now_ms);
-        Ok(if row.expires_ms == 0 { u64::MAX } else { row.expires_ms })
+        self.key_uses.note(access_key, row, self.shared.now_ms());
+        Ok(())
     }
 
     /// Fails with `PermissionDenied` if the applied rows show a user as suspended.
@@ -96,7 +115,7 @@ impl<L: Log> AccessService<L> {
         Ok(user_state::require_active(&self.shared.log.view(), user, self.shared.now_ms())?)
     }
 
-    fn verify_session(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+    fn verify_session(&self, proof: &ReceivedProof) -> Result<(VerifiedUser, OriginRow), Error> {
         let (key, claims) = SessionKey::open(&self.key_ring, &proof.id)
             .ok_or_else(|| refusal("the session token is malformed, too old, or not from this cluster"))?;
         let (access_key, secret) = key.derive_credentials(&proof.id);
@@ -106,35 +125,41 @@ impl<L: Log> AccessService<L> {
         if self.shared.now_ms() >= claims.expires_ms {
             return Err(refusal(format!("session `{access_key}` expired at {}", Utc::from_ms(claims.expires_ms))));
         }
-        let (name, key_created_ms, key_expires_ms) = if claims.federated_user.is_empty() {
+        let (name, created_ms) = if claims.federated_user.is_empty() {
             let parent = self.find_secret(&claims.access_key)?;
-            let parent = parent.filter(|(name, secret, _)| key.is_parent_unchanged(&claims, name, secret.as_bytes()));
+            let parent = parent.filter(|(name, secret, row)| {
+                key.is_parent_unchanged(&claims, name, secret.as_bytes(), row.origin_ms())
+            });
             let revoked = || refusal(format!("the key that created session `{access_key}` was revoked or replaced"));
             let (name, _, row) = parent.ok_or_else(revoked)?;
-            let expires_ms = self.admit_key(&name, &claims.access_key, &row)?;
-            (name, row.origin_ms(), expires_ms)
+            self.admit_key(&name, &claims.access_key, &row)?;
+            (name, row.origin_ms())
         } else {
             self.shared.accounts.check_login_name(&claims.federated_user)?;
             self.require_active(&claims.federated_user)?;
-            let removed = revocation::removed_ms(&self.shared.log.view(), &claims.federated_user, self.shared.now_ms());
-            if claims.issued_ms < removed.map_err(|error| crate::error::store(&error))? {
-                return Err(refusal(format!("the user of session `{access_key}` was deleted")));
-            }
-            (claims.federated_user, 0, u64::MAX)
+            (claims.federated_user, 0)
         };
-        Ok(VerifiedUser {
+        let origin = OriginRow {
             access_key: claims.access_key,
-            key_created_ms,
+            created_ms,
+            suspension: Some(claims.suspension),
+            password_changed_ms: claims.is_password_login.then_some(claims.password_changed_ms),
+            ..OriginRow::default()
+        };
+        let what = format!("session `{access_key}`");
+        origin::require_current(&self.shared.log.view(), &name, &origin, ErrorCode::Unauthenticated, what)?;
+        let verified = VerifiedUser {
             session_key: access_key,
             groups: claims.groups,
             policy: claims.policy,
             is_login: claims.is_password_login,
-            expires_ms: claims.expires_ms.min(key_expires_ms),
+            expires_ms: claims.expires_ms,
             ..user(name, proof.method)
-        })
+        };
+        Ok((verified, origin))
     }
 
-    fn verify_delegation_token(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+    fn verify_delegation_token(&self, proof: &ReceivedProof) -> Result<(VerifiedUser, OriginRow), Error> {
         let found = delegation::find(&self.shared.log.view(), &proof.id, self.shared.now_ms()).map_err(Error::from);
         let (token, row) = found
             .map_err(|error| if error.code == ErrorCode::InvalidToken { refusal(error.message) } else { error })?;
@@ -143,16 +168,9 @@ impl<L: Log> AccessService<L> {
         }
         self.require_active(&token.owner)?;
         let real_user = Identifier::real_user(&proof.id)?;
-        let OriginRow { access_key, created_ms: key_created_ms, .. } = row.origin.unwrap_or_default();
-        Ok(VerifiedUser {
-            access_key,
-            key_created_ms,
-            token: proof.id.clone(),
-            real_user,
-            is_login: row.is_login,
-            expires_ms: row.expires_ms,
-            ..user(token.owner, proof.method)
-        })
+        let origin = OriginRow { token: proof.id.clone(), ..OriginRow::or_unknown(row.origin.as_ref()) };
+        let (is_login, expires_ms) = (row.is_login, row.expires_ms);
+        Ok((VerifiedUser { real_user, is_login, expires_ms, ..user(token.owner, proof.method) }, origin))
     }
 
     /// Returns the user, the secret and the row of an access key.

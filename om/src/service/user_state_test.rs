@@ -64,17 +64,17 @@ impl ServiceFixture {
 }
 
 #[tokio::test]
-async fn a_suspension_refuses_every_credential_and_login_until_it_is_lifted() {
+async fn a_suspension_refuses_every_credential_and_only_keys_and_new_logins_return() {
     let fixture = start();
     let key = fixture.new_key("alice", "first-secret").await;
     let token = fixture.new_token().await;
-    let credentials = [
+    let temporary = [
         fixture.new_session(Some(&key), SessionClaims::default()),
         fixture.new_session(None, SessionClaims { federated_user: "oidc:eve".into(), ..Default::default() }),
-        fixture.alice_in("acme").await,
         token.clone(),
-        key,
     ];
+    let keys = [fixture.alice_in("acme").await, key];
+    let of_member = fixture.new_session(Some(&keys[0]), SessionClaims::default());
     let (fs, other) = (certified(CertificateRole::FsGateway, "fs"), fixture.new_key("bob", "other-secret").await);
     let caller = || Op::GetCaller(om::GetCaller {});
     // Kerberos logins, also as a proxy user, and an admin's certificate.
@@ -84,11 +84,19 @@ async fn a_suspension_refuses_every_credential_and_login_until_it_is_lifted() {
         (fs.clone(), "bob", "alice", caller()),
         (certified(CertificateRole::Admin, "alice"), "alice", "", Op::ListPolicies(Default::default())),
     ];
-    for (step, is_suspended) in [(ResumeUser, false), (SuspendUser, true), (ResumeUser, false)] {
+    for (step, is_suspended, has_ended) in
+        [(ResumeUser, false, false), (SuspendUser, true, true), (ResumeUser, false, true)]
+    {
         for user in ["alice", "oidc:eve"] {
             fixture.as_admin(change(user, step)).await.unwrap();
         }
-        for credential in &credentials {
+        for credential in temporary.iter().chain([&of_member]) {
+            match has_ended {
+                true => fixture.assert_refused(credential, "suspended").await,
+                false => drop(fixture.verify_from(credential, 1).await.unwrap()),
+            }
+        }
+        for credential in &keys {
             match is_suspended {
                 true => fixture.assert_refused(credential, "is suspended").await,
                 false => drop(fixture.verify_from(credential, 1).await.unwrap()),
@@ -105,7 +113,7 @@ async fn a_suspension_refuses_every_credential_and_login_until_it_is_lifted() {
             assert_eq!(outcome.err().map(|error| error.code), denied, "{user} {real_user}");
         }
         let lookup = Op::LookupToken(om::LookupToken { identifier: token.id.clone() });
-        assert_eq!(fixture.call_from(&fs, lookup).await.err(), is_suspended.then_some(InvalidToken));
+        assert_eq!(fixture.call_from(&fs, lookup).await.err(), has_ended.then_some(InvalidToken));
         let resumed = fixture.as_admin(change("acme$alice", ResumeUser)).await;
         assert_eq!(resumed.err(), is_suspended.then_some(InvalidArgument));
         assert_eq!(
@@ -159,7 +167,7 @@ async fn a_deletion_lifts_no_suspension_and_ends_federated_sessions() {
     for op in [change("carol", SuspendUser), change("carol", DeleteUser), change("oidc:eve", DeleteUser)] {
         fixture.as_admin(op).await.unwrap();
     }
-    fixture.assert_refused(&session, "is suspended").await;
+    fixture.assert_refused(&session, "user `oidc:eve` was deleted").await;
     fixture.clock.advance(1000 * HOUR_MS);
     for user in ["carol", "oidc:eve"] {
         assert!(fixture.om.access.require_active(user).is_err() && fixture.users(user).await.is_empty(), "{user}");
@@ -205,7 +213,7 @@ async fn admins_cannot_lock_out_each_other_or_return_after_a_deletion() {
 }
 
 #[tokio::test]
-async fn an_expired_key_ends_with_its_sessions_and_cannot_prolong_itself() {
+async fn an_expired_key_cannot_prolong_itself_and_its_sessions_last_until_it_is_revoked() {
     let fixture = start();
     let (now_ms, user) = (fixture.om.shared.now_ms(), || "alice".to_owned());
     let create = |expires_ms| Op::CreateExpiringKey(om::CreateExpiringKey { user: user(), expires_ms });
@@ -225,15 +233,18 @@ async fn an_expired_key_ends_with_its_sessions_and_cannot_prolong_itself() {
     }
 
     fixture.clock.advance(999);
-    assert_eq!(fixture.verify_from(&session, 1).await.unwrap().expires_ms, now_ms + 1000);
+    assert_eq!(fixture.verify_from(&key, 1).await.unwrap().expires_ms, now_ms + 1000);
     fixture.clock.advance(1);
-    for credential in [&key, &session] {
-        fixture.assert_refused(credential, &format!("access key `{name}` expired at")).await;
-    }
+    fixture.assert_refused(&key, &format!("access key `{name}` expired at")).await;
+    assert_eq!(fixture.verify_from(&session, 1).await.unwrap().expires_ms, now_ms + HOUR_MS);
     assert_eq!(fixture.lookup_error(name).await, Some(PermissionDenied));
     assert!(fixture.users("alice").await[0].access_keys[0].is_expired);
     fixture.as_admin(expire("alice", name, 0)).await.unwrap();
     assert_eq!(fixture.lookup_error(name).await, None);
+    fixture.as_admin(expire("alice", name, now_ms + 2000)).await.unwrap();
+    fixture.clock.advance(1000);
+    fixture.as_admin(Op::RevokeSecret(om::RevokeSecret { user: user(), access_key: name.into() })).await.unwrap();
+    fixture.assert_refused(&session, "was revoked").await;
 
     fixture.new_key("bob", "first-secret").await;
     fixture.as_admin(expire("bob", "bob", now_ms + HOUR_MS)).await.unwrap();

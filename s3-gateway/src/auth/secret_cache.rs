@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 
 use super::account::Account;
+use super::session::SessionClaims;
 use super::sigv4::signing_key;
 use crate::error::{S3Code, S3Error, S3Result};
 
@@ -78,8 +79,13 @@ pub(super) struct CacheEntry {
     pub secret: Arc<Secret>,
     /// The access key, if the OM has asked to be told of its next use.
     pub due_key: Option<String>,
-    /// When a federated user of this name was last deleted, or 0.
-    pub removed_ms: u64,
+    /// This and the next three fields are as in [`om::Secret`].
+    pub suspension: u64,
+    pub suspended_ms: u64,
+    pub key_origin_ms: u64,
+    pub password_changed_ms: u64,
+    /// Whether the key has expired, so that the entry serves only its sessions.
+    is_expired: bool,
     is_reported: AtomicBool,
     fetched_at: Duration,
     refreshing: AtomicBool,
@@ -104,12 +110,25 @@ impl SecretCache {
     /// `InvalidAccessKeyId` if the access key does not exist, and `AccessDenied` if it has expired or its user is
     /// suspended. 503 if the OM is unavailable.
     pub async fn get(&self, access_key: &str) -> S3Result<Arc<CacheEntry>> {
+        self.get_key(access_key, false).await
+    }
+
+    /// Like [`Self::get`], but also returns a key that has expired, because its sessions outlast that.
+    pub async fn get_for_session(&self, access_key: &str) -> S3Result<Arc<CacheEntry>> {
+        self.get_key(access_key, true).await
+    }
+
+    async fn get_key(&self, access_key: &str, is_for_session: bool) -> S3Result<Arc<CacheEntry>> {
         if access_key.len() > ACCESS_KEY_MAX || access_key.starts_with(FEDERATED_PREFIX) {
             return Err(unknown_access_key(access_key));
         }
-        let make_request =
-            || LookupSecret { access_key: access_key.to_owned(), is_unverified: true, ..LookupSecret::default() };
-        let entry = self.get_or_fetch(access_key, make_request).await?;
+        let make_request = || LookupSecret {
+            access_key: access_key.to_owned(),
+            is_unverified: true,
+            is_for_session,
+            ..LookupSecret::default()
+        };
+        let entry = self.get_or_fetch(access_key, is_for_session, make_request).await?;
         // Reject an empty secret, because anyone could sign with it.
         if entry.secret.text.is_empty() { Err(unknown_access_key(access_key)) } else { Ok(entry) }
     }
@@ -117,9 +136,11 @@ impl SecretCache {
     /// Tells the OM that a signature of the entry's key was right, if the OM has asked for that. It asks once per hour,
     /// and again at the next lookup if this call fails.
     pub async fn report_use(&self, entry: &CacheEntry) {
+        let is_for_session = entry.is_expired;
         if let Some(access_key) = entry.due_key.clone()
             && !entry.is_reported.swap(true, Ordering::Relaxed)
-            && let Err(error) = (self.lookup)(LookupSecret { access_key, ..LookupSecret::default() }).await
+            && let Err(error) =
+                (self.lookup)(LookupSecret { access_key, is_for_session, ..LookupSecret::default() }).await
         {
             tracing::debug!(%error, "failed to report the use of an access key");
         }
@@ -130,10 +151,20 @@ impl SecretCache {
     /// # Errors
     /// 503 if the OM is unavailable.
     pub async fn get_federated(&self, user: &str, groups: &[String]) -> S3Result<Arc<CacheEntry>> {
-        let name = format!("{FEDERATED_PREFIX}{user:?}{groups:?}");
+        let name = federated_name(user, groups);
         let make_request =
             || LookupSecret { federated: user.to_owned(), groups: groups.to_owned(), ..LookupSecret::default() };
-        self.get_or_fetch(&name, make_request).await
+        self.get_or_fetch(&name, true, make_request).await
+    }
+
+    /// Asks the OM about the key or the federated user of a new session. With a cached entry, a session that starts
+    /// just after a suspension would count as older than it.
+    pub async fn refresh_for(&self, claims: &SessionClaims) -> S3Result<Arc<CacheEntry>> {
+        let SessionClaims { access_key, federated_user: federated, groups, .. } = claims.clone();
+        let name = if federated.is_empty() { access_key.clone() } else { federated_name(&federated, &groups) };
+        let previous = self.entries.lock().get(&name).cloned();
+        let request = LookupSecret { access_key, federated, groups, is_unverified: true, ..LookupSecret::default() };
+        self.fetch(&name, request, previous.as_ref()).await
     }
 
     /// Returns whether an access key exists, even if it cannot be used. The OM does not count this as a use of the key.
@@ -162,8 +193,13 @@ impl SecretCache {
         }
     }
 
-    async fn get_or_fetch(&self, name: &str, make_request: impl FnOnce() -> LookupSecret) -> S3Result<Arc<CacheEntry>> {
-        let cached = self.entries.lock().get(name).cloned();
+    async fn get_or_fetch(
+        &self,
+        name: &str,
+        is_for_session: bool,
+        make_request: impl FnOnce() -> LookupSecret,
+    ) -> S3Result<Arc<CacheEntry>> {
+        let cached = self.entries.lock().get(name).filter(|entry| is_for_session || !entry.is_expired).cloned();
         if let Some(entry) = &cached {
             let age = self.clock.boot().saturating_sub(entry.fetched_at);
             let fresh = age < self.ttl / 2;
@@ -205,7 +241,11 @@ impl SecretCache {
             account,
             secret,
             due_key: response.is_use_due.then_some(response.access_key),
-            removed_ms: response.removed_ms,
+            suspension: response.suspension,
+            suspended_ms: response.suspended_ms,
+            key_origin_ms: response.key_origin_ms,
+            password_changed_ms: response.password_changed_ms,
+            is_expired: response.is_expired,
             is_reported: AtomicBool::new(false),
             fetched_at,
             refreshing: AtomicBool::new(false),
@@ -220,6 +260,10 @@ impl SecretCache {
         entries.insert(name.to_owned(), entry.clone());
         Ok(entry)
     }
+}
+
+fn federated_name(user: &str, groups: &[String]) -> String {
+    format!("{FEDERATED_PREFIX}{user:?}{groups:?}")
 }
 
 fn unknown_access_key(access_key: &str) -> S3Error {
@@ -303,6 +347,20 @@ mod tests {
         let long = "x".repeat(ACCESS_KEY_MAX + 1);
         assert_eq!(fixture.cache.get(&long).await.err().unwrap().code, S3Code::InvalidAccessKeyId);
         assert_eq!(fixture.lookups.load(Ordering::SeqCst), 4);
+    }
+
+    #[tokio::test]
+    async fn entry_of_an_expired_key_serves_only_sessions() {
+        let lookup: SecretFetcher = Box::new(|request: LookupSecret| {
+            let secret = om::Secret { secret_key: "s1".into(), is_expired: true, ..Default::default() };
+            let refusal = Error::new(ErrorCode::PermissionDenied, "expired");
+            Box::pin(std::future::ready(request.is_for_session.then_some(secret).ok_or(refusal)))
+        });
+        let cache = SecretCache::new(lookup, Arc::new(ManualClock::at(0)), Duration::from_secs(10));
+        for _ in 0..2 {
+            assert!(cache.get_for_session("AK").await.is_ok());
+            assert_eq!(cache.get("AK").await.err().unwrap().code, S3Code::AccessDenied);
+        }
     }
 
     #[tokio::test]

@@ -90,7 +90,7 @@ struct AccessKeyExpiry {
 
 /// Change when an access key expires
 ///
-/// The key's sessions end with it. A caller must keep a key that does not expire. A root credential cannot expire.
+/// Its STS sessions outlast it. A caller must keep a key that does not expire. A root credential cannot expire.
 #[utoipa::path(patch, path = "/access-keys", tag = "identity", params(AccessKeyName), request_body = AccessKeyExpiry,
     responses((status = 204, description = "The key has the new expiry")))]
 async fn update_access_key(

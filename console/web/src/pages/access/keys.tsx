@@ -36,7 +36,7 @@ function KeyDialog({ user, existing, onClose }: { user: string; existing?: Key; 
         placeholder="Never"
         value={days}
         onChange={setDays}
-        hint="The key's sessions and share links end with it. A key that expires cannot create or change keys."
+        hint="The key's logins and share links end with it. A key that expires cannot create or change keys."
       />
     </FormDialog>
   );
