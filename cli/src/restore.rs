@@ -125,11 +125,15 @@ fn describe_kept(kept: &KeptRevoked) -> Vec<(&'static str, String)> {
         ),
         ("Still suspended", list(&kept.suspended_users)),
         ("Still deleted", list(&kept.deleted_users)),
+        ("Older rules", list(&kept.lost_rules.changed)),
+        ("Brought back", list(&kept.lost_rules.revived)),
     ];
     lines.retain(|(_, text)| !text.is_empty());
-    let advice = "Repeat the revocations and suspensions since the backup, and run `ozone admin restore confirm`";
+    let advice = "Take it away again, and run `ozone admin restore confirm`";
     match &kept.review {
-        Some(cause) => lines.push(("Review", format!("revoked keys may work again, because {cause}. {advice}"))),
+        Some(cause) => {
+            lines.push(("Review", format!("access that was taken away may be back, because {cause}. {advice}")))
+        }
         None if lines.is_empty() => lines.push(("Revoked", "nothing since the backup".to_owned())),
         None => {}
     }

@@ -6,6 +6,7 @@ The model notes what was issued from what, and what was revoked. It does not kno
 import base64
 import json
 import shutil
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -215,9 +216,12 @@ class Site:
             return bool(self.console(credential, "GET", "/session"))
         if credential.kind == "bearer":
             return bool(self.catalog(credential, "GET", "namespaces"))
-        credential.url = credential.url or self.new_url(credential)["url"]
-        url = urlsplit(credential.url)
-        return bool(self.send(url.port or 0, "GET", f"{url.path}?{url.query}", {"Host": url.netloc}))
+        if credential.kind == "certificate":
+            return self.command(credential, f"sh bucket info /s3v/{credential.user}") is not None
+        url = urlsplit(credential.url or self.new_url(credential)["url"])
+        # A signature of version 2 covers the content's type.
+        headers = {"Host": url.netloc, "Content-Type": ""}
+        return bool(self.send(url.port or 0, "GET", f"{url.path}?{url.query}", headers))
 
     def back_up(self) -> str:
         return str(self.host.json(f"admin backup create {self.target}")["location"])
@@ -263,9 +267,9 @@ class Model:
         return not (is_lost or any(it.is_revoked for it in lineage) or credential.user in self.now.suspended)
 
     def should_work(self, credential: Credential) -> bool:
-        # Only a job outlives the expiry of its key, because a session or a URL would be a way around that expiry.
-        has_expired = credential.kind != "token" and credential.lineage()[-1] in self.now.expired
-        return self.is_intact(credential) and not has_expired and credential not in self.logged_out
+        # A URL and a console's login present the credential that has made them. All others outlast its expiry.
+        presented = next(it for it in credential.lineage() if it.kind not in ("url", "console"))
+        return self.is_intact(credential) and presented not in self.now.expired and credential not in self.logged_out
 
     def check(self) -> None:
         def wrong() -> list[str]:
@@ -295,6 +299,13 @@ class Model:
     def new_key(self, user: str) -> Credential:
         return self.add(Credential("key", user, None, s3.exported(self.host.run(f"s3 accesskey create -u {user} -e"))))
 
+    def new_certificate(self, user: str) -> Credential:
+        """Returns the certificate of a new admin, who acts as `user`."""
+        directory = self.host.directory / f"admin{next(self.site.numbers)}"
+        self.host.run(f"admin cert issue {directory.name} {directory}")
+        variables = {"OZONE_CERTIFICATES": str(directory), "OZONE_USER": user}
+        return self.add(Credential("certificate", user, None, variables))
+
     def set_secret(self, user: str) -> Credential:
         secret = base64.b16encode(self.random.randbytes(8)).decode()
         self.host.run(f"s3 setsecret -u {user} -s {secret}")
@@ -316,7 +327,10 @@ class Model:
         """Makes an admin's change, which concerns `near` or its user."""
         user, key = near.user, near.lineage()[-1]
         print(event, near)
-        if event == "revoke" and key in self.keys(user):
+        if event == "revoke" and key.kind == "certificate":
+            self.host.run(f"admin cert revoke {Path(key.variables['OZONE_CERTIFICATES']).name} --wait --yes")
+            key.is_revoked = True
+        elif event == "revoke" and key in self.keys(user):
             self.host.run(f"s3 accesskey delete {key.name} -u {user}")
             key.is_revoked = True
         elif event == "revoke all" and self.keys(user):
@@ -333,23 +347,37 @@ class Model:
         elif event == "cancel":
             self.host.run(f"sh token cancel-all -u {user}")
             self.revoke(lambda it: it.kind == "token" and it.user == user)
-        elif event == "suspend":
+        elif event.startswith("suspend") and user not in self.now.suspended:
             self.host.run(f"s3 user suspend {user}")
             self.now.suspended.add(user)
+            self.end_all(user, but={"key"})
+            # A URL's date has whole seconds, so one of this second counts as older than the suspension.
+            second = int(time.time())
+            wait_for("the next second", lambda: int(time.time()) > second)
+            if event == "suspend briefly":
+                self.resume(user)
         elif event == "delete":
             self.host.run(f"s3 user delete {user} --yes")
             self.host.run(f"s3 user resume {user}")
             self.now.suspended.discard(user)
             self.now.deletions[user] += 1
-            for credential in self.issued:
-                credential.is_revoked |= credential.user == user
+            self.end_all(user, but=set())
+
+    def end_all(self, user: str, but: set[str]) -> None:
+        for credential in self.issued:
+            credential.is_revoked |= credential.user == user and credential.kind not in but
+
+    def resume(self, user: str) -> None:
+        self.host.run(f"s3 user resume {user}")
+        self.now.suspended.remove(user)
+        # A backup can bring back a suspension, which ends the later sessions and tokens too.
+        self.end_all(user, but={"key", "console", "url"})
 
     def recover(self) -> None:
         """Gives each user a working key again."""
         for user in USERS:
             if user in self.now.suspended:
-                self.host.run(f"s3 user resume {user}")
-                self.now.suspended.remove(user)
+                self.resume(user)
             if not any(map(self.should_work, self.keys(user))):
                 self.random.choice([self.set_secret, self.new_key])(user)
 
@@ -384,21 +412,30 @@ class Model:
         self.logged_out |= {it for it in self.credentials if it.kind == "console"}
         self.guessed.clear()
         self.credentials += [key for user in USERS for key in self.keys(user) if key not in self.credentials]
-        assert kept["review"] is None and not self.site.asks_for_review()
+        # A later backup can bring back the directories that a restore of an earlier one has removed.
+        lost = kept["lostRules"]
+        assert not lost["changed"] and set(lost["revived"]) <= {f"keys in /s3v/{user}" for user in USERS}
+        assert bool(kept["review"]) == bool(lost["revived"]) == self.site.asks_for_review()
+        self.host.run("admin restore confirm --yes")
 
 
-EVENTS = ["revoke", "revoke all", "replace", "expire", "cancel", "suspend", "delete"]
+EVENTS = ["revoke", "revoke all", "replace", "expire", "cancel", "suspend", "suspend briefly", "delete"]
 
 
-def issue_every_kind_from_every_other(model: Model) -> None:
-    """A restore is interrupted by the revocation of its key, so each of those starts from a key of its own."""
+def issue_along(model: Model, key: Credential, path: list[str]) -> Credential:
+    by = key
+    for kind in path[1:]:
+        issued = model.issue(kind, by)
+        assert issued, path
+        by = issued
+    return by
+
+
+def issue_every_kind_from_every_other(model: Model) -> list[list[str]]:
+    """Returns the ways to each kind. A revocation interrupts each restore, so each way starts from a key of its own."""
     paths, obtained = [["key"]], {kind: set[str]() for kind in OBTAINABLE}
     for path in paths:
-        by = model.new_key(model.random.choice(USERS))
-        for kind in path[1:]:
-            issued = model.issue(kind, by)
-            assert issued, path
-            by = issued
+        by = issue_along(model, model.new_key(model.random.choice(USERS)), path)
         for kind in OBTAINABLE:
             if (issued := model.issue(kind, by)) and model.site.works(issued):
                 obtained[by.kind].add(kind)
@@ -410,12 +447,26 @@ def issue_every_kind_from_every_other(model: Model) -> None:
         model.change("revoke all", by)
         model.check()
     assert obtained == OBTAINABLE
+    return paths
+
+
+def expire_and_revoke_the_origin_of_every_kind(model: Model, paths: list[list[str]]) -> None:
+    key = model.new_key(model.random.choice(USERS))
+    holders = [issue_along(model, key, path) for path in paths]
+    model.change("expire", key)
+    model.check()
+    for by in holders:
+        for kind in sorted(OBTAINABLE[by.kind] - {"restore"}):
+            model.issue(kind, by)
+    model.check()
+    model.change("revoke", key)
+    model.check()
 
 
 def test_no_credential_survives_the_revocation_of_its_origin_or_ends_without_cause(servers):
     random = Random(SEED)
     model = Model(Site(*servers(1)), random)
-    issue_every_kind_from_every_other(model)
+    expire_and_revoke_the_origin_of_every_kind(model, issue_every_kind_from_every_other(model))
     model.recover()
     model.back_up()
     events = (EVENTS + ["back up", "restore"]) * (20 if IS_LONG else 1)
@@ -442,6 +493,109 @@ def test_no_credential_survives_the_revocation_of_its_origin_or_ends_without_cau
             model.check()
 
 
+def test_a_suspension_ends_every_kind_but_keys_for_good(servers):
+    model = Model(Site(*servers(1)), Random(SEED))
+    site, (key,) = model.site, model.keys("ann")
+    ways = ["session console", "session url", "console url", "token", "url", "bearer vended"]
+
+    def issue_all() -> None:
+        for way in ways:
+            issue_along(model, key, ["key", *way.split()])
+        model.check()
+
+    def undated_url(by: Credential) -> Credential:
+        where = {"Bucket": by.user, "Key": site.tables[by.user]}
+        client = s3.client(f"http://{site.host.address}:{S3}", by.variables, signature_version="s3")
+        return Credential("url", by.user, by, url=client.generate_presigned_url("get_object", where))
+
+    issue_all()
+    model.back_up()
+    undated = undated_url(key)
+    assert site.works(undated)
+    model.change("suspend briefly", key)
+    issue_all()
+    assert not site.works(undated) and site.works(undated_url(model.new_key("ann")))
+    model.restore_backup(0)
+    model.check()
+
+
+def test_what_an_admins_certificate_has_requested_ends_with_it(servers):
+    model = Model(Site(*servers(1)), Random(SEED))
+    certificates = [model.new_certificate("ann") for _ in range(3)]
+    tokens = [issue_along(model, it, ["certificate", "token"]) for it in certificates]
+    model.check()
+    model.back_up()
+    for by in (certificates[0], tokens[1]):
+        assert model.run_restore(by, "revoke", by)
+        model.check()
+    model.restore_backup(0)
+    model.check()
+    assert [model.site.works(it) for it in tokens] == [False, False, True]
+
+
+def test_no_start_brings_back_a_declared_secret_that_was_revoked(servers):
+    site = Site(*servers(1))
+    host, older = site.host, site.back_up()
+    file = host.directory / "declared.toml"
+    file.write_text('[access_keys.app]\nsecret_env = "APP_SECRET"\n')
+    host.variables |= {"OZONE_ROOT_ACCESS_KEY": "admin", "OZONE__CLUSTER__APPLY": str(file)}
+
+    def restart(root: str, app: str) -> list[Mapping[str, str]]:
+        """The S3 gateway applies the declarations before it serves."""
+        host.kill()
+        host.variables |= {"OZONE_ROOT_SECRET_KEY": root, "APP_SECRET": app}
+        host.start()
+        host.wait_until_ready()
+        return [s3.key_pair("admin", root), s3.key_pair("app", app)]
+
+    def works(keys: Mapping[str, str]) -> bool:
+        try:
+            return bool(host.s3(keys).list_buckets())
+        except ClientError as error:
+            assert error.response["ResponseMetadata"]["HTTPStatusCode"] in (400, 403), error
+            return False
+
+    leaked = restart("leaked-root", "leaked-app")
+    leaked += [s3.temporary_keys(host.s3(keys, "sts")) for keys in leaked]
+    assert all(map(works, leaked))
+    host.run("s3 revokesecret -u root")
+    host.run("s3 revokesecret -u app")
+    restart("leaked-root", "leaked-app")
+    assert not any(map(works, leaked))
+    for name in ("admin", "app"):
+        assert f"this secret of access key `{name}` was revoked; declare a new secret" in host.log()
+
+    # A refused root credential does not hold back the file, and a new secret is the way back in.
+    assert [works(it) for it in restart("leaked-root", "second-app")] == [False, True]
+    assert [works(it) for it in restart("second-root", "second-app")] == [True, True]
+    sessions = [s3.temporary_keys(host.s3(s3.key_pair("app", "second-app"), "sts"))]
+    restart("second-root", "another-app")
+    assert all(map(works, restart("second-root", "second-app"))) and not any(map(works, sessions))
+
+    host.kill()
+    site.restore(older)
+    assert not any(map(works, restart("leaked-root", "leaked-app") + leaked))
+
+
+def test_a_restore_names_the_access_that_it_gives_back_and_asks_for_a_review(servers):
+    site = Site(*servers(1))
+    host = site.host
+    host.run("sh bucket create /s3v/pay --layout fso")
+    host.run("fs -mkdir -p /s3v/pay/2026/q4")
+    host.run("sh bucket grant /s3v/pay --user bob --read")
+    location = site.back_up()
+    host.run("sh bucket revoke /s3v/pay --user bob")
+    host.run("fs -chmod 700 /s3v/pay/2026/q4")
+    host.kill()
+    assert site.restore(location)["lostRules"] == {
+        "changed": ["bucket /s3v/pay", "key /s3v/pay/2026/q4/"],
+        "revived": [],
+    }
+    assert site.asks_for_review()
+    host.run("admin restore confirm --yes")
+    assert not site.asks_for_review()
+
+
 def test_the_status_asks_for_a_review_until_it_is_confirmed_if_the_newer_metadata_is_lost(servers):
     site = Site(*servers(1))
     host, keys = site.host, site.host.access_key("bob")
@@ -461,6 +615,8 @@ def test_the_status_asks_for_a_review_until_it_is_confirmed_if_the_newer_metadat
     assert "no readable metadata" in site.restore(location)["review"]
     host.s3(keys).list_buckets()
     host.run("admin restore release --yes")
+    found = host.attempt("admin audit --path s3://any/key")
+    assert "op=LOSE_CHANGES" in found.stdout
     assert site.asks_for_review()
     host.fails("admin restore confirm", "Pass --yes")
     assert [host.json("admin restore confirm --yes")["confirmed"] for _ in range(2)] == [True, False]

@@ -33,8 +33,9 @@ def test_a_restore_over_the_metadata_of_the_previous_release_keeps_its_revocatio
         wait_for("the OM accepts changes", lambda: host.json("admin restore status")["accepted"])
         return kept["accessKeys"], kept["suspendedUsers"], kept["review"]
 
-    assert restore(older) == (["bob"], ["eve"], None)
+    revoked, suspended, review = restore(older)
+    assert (revoked, suspended) == (["bob"], ["eve"]) and "before the upgrade" in review
     assert "bob" not in host.run("s3 user list")
-    # The key that the first restore has lost may or may not have been revoked.
+    # Only the files that the first restore has moved aside tell the revoked key from the one that it has lost.
     revoked, suspended, review = restore(newer)
     assert (revoked, suspended) == (["bob"], ["eve"]) and "no complete record" in review

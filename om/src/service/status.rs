@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use super::{AdminService, Shared, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::ShardMap;
+use crate::core::identity::revocation;
 use crate::log::Log;
-use crate::tables::revocation::LedgerRow;
 use crate::tables::{marks, restore};
 
 /// Time for which the OM caches the SCM's safe mode status and the cluster's capacity.
@@ -73,7 +73,8 @@ impl<L: Log> AdminService<L> {
         let state = self.shared.log.state();
         let scm_mark = marks::scm(&self.shared.log.view()).map_err(|error| crate::error::store(&error))?;
         let restore = restore::get(&self.shared.log.view()).map_err(|error| crate::error::store(&error))?;
-        let ledger = LedgerRow::get(&self.shared.log.view()).map_err(|error| crate::error::store(&error))?;
+        let ledger = revocation::ledger(&self.shared.log.view(), self.shared.now_ms());
+        let ledger = ledger.map_err(|error| crate::error::store(&error))?;
         Ok(om::StatusReply {
             needs_revocation_review: ledger.needs_review,
             restore: restore.map(|row| om::RestoreInfo {

@@ -24,7 +24,8 @@ pub struct RestoreRow {
     /// Whether the OM has accepted the loss of its later history. Until then it refuses changes.
     #[prost(bool, tag = "3")]
     pub is_accepted: bool,
-    /// The sequence number up to which the revocations of the replaced state were repeated, or 0.
+    /// The sequence number up to which the revocations of the replaced state were repeated, or 0. Since layout
+    /// version 5.
     #[prost(uint64, tag = "4")]
     pub carried_sequence: u64,
 }

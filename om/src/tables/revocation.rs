@@ -3,8 +3,7 @@
 //! - `meta`: `revoked/` ‖ [`Revoked`] → [`RevocationRow`].
 //! - `meta`: `revoked/s` ‖ ring ‖ slot as `u64` → the row key of the revocation in that slot.
 //! - `meta`: `revocations` → [`LedgerRow`].
-//!
-//! These rows share the `meta` table, because a restore also copies them into the store of an older layout version.
+//! - `meta`: `suspended/` ‖ user → the [`RevocationRow`] of her latest suspension, which has no slot.
 
 use ozone_kvstore::{Batch, Read, Result};
 
@@ -16,6 +15,17 @@ pub const LEDGER: &[u8] = b"revocations";
 pub const PREFIX: &[u8] = b"revoked/";
 /// The start of the row keys of the slots.
 pub const SLOTS: &[u8] = b"revoked/s";
+/// The start of the row keys of the users' latest suspensions.
+pub const SUSPENSIONS: &[u8] = b"suspended/";
+
+/// Reads the record of a user's latest suspension or deletion. Its `sequence` is the number that origins record.
+pub fn suspension(view: &dyn Read, user: &str) -> Result<Option<RevocationRow>> {
+    super::get(view, meta::TABLE, &[SUSPENSIONS, user.as_bytes()].concat())
+}
+
+pub(crate) fn put_suspension(batch: &mut Batch, user: &str, row: &RevocationRow) {
+    batch.put(meta::TABLE, [SUSPENSIONS, user.as_bytes()].concat(), encode(row));
+}
 
 /// Something that was revoked.
 #[derive(Clone, Copy, Debug)]
@@ -70,15 +80,15 @@ pub struct LedgerRow {
     /// The latest time of which a revocation may have no record, in milliseconds since the Unix epoch, or 0.
     #[prost(uint64, tag = "3")]
     pub gap_ms: u64,
-    /// Whether revoked credentials may work again, and no admin has confirmed a review since.
+    /// Whether access that was taken away may be back, and no admin has confirmed a review since.
     #[prost(bool, tag = "4")]
     pub needs_review: bool,
 }
 
 impl LedgerRow {
-    /// Reads the row. A missing row reads as an empty one.
-    pub fn get(view: &dyn Read) -> Result<Self> {
-        Ok(super::get(view, meta::TABLE, LEDGER)?.unwrap_or_default())
+    /// Reads the row.
+    pub fn get(view: &dyn Read) -> Result<Option<Self>> {
+        super::get(view, meta::TABLE, LEDGER)
     }
 
     pub(crate) fn put(&self, batch: &mut Batch) {

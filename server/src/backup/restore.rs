@@ -205,11 +205,14 @@ impl<'a> Restore<'a> {
             }
             let (id, created_ms, layout) = (&manifest.id.to_string(), manifest.id.created_ms, manifest.om_layout);
             let backup = RestoredBackup { id, created_ms, layout };
-            let member = self.newer.take();
-            let rows = member.as_ref().map(Database::rows);
-            let newer = member.as_ref().zip(rows.as_ref()).and_then(|(member, rows)| newer_state(member, rows));
+            let mut members = Vec::from_iter(self.newer.take());
+            if !members.is_empty() {
+                members.extend(directory.earlier_members().iter().filter_map(|path| Database::open(path).ok()));
+            }
+            let rows = Vec::from_iter(members.iter().map(Database::rows));
+            let newer = Vec::from_iter(members.iter().zip(&rows).filter_map(|(it, rows)| newer_state(it, rows)));
             directory.build(|view, batch| {
-                self.kept = Some(ozone_om::mark_restored(view, batch, backup, newer, env.clock.now_ms())?);
+                self.kept = Some(ozone_om::mark_restored(view, batch, backup, &newer, env.clock.now_ms())?);
                 Ok(())
             })?;
         }

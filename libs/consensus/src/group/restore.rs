@@ -91,6 +91,19 @@ impl Restore {
         }
     }
 
+    /// Returns the directories with the members that earlier restores have replaced. Each has those before it.
+    pub fn earlier_members(&self) -> Vec<PathBuf> {
+        let (mut found, mut unlisted) = (Vec::new(), vec![self.config.dir.clone()]);
+        while let Some(dir) = unlisted.pop() {
+            let names = self.env.disk.list(&dir).unwrap_or_default();
+            for name in names.iter().filter(|name| name.starts_with(ASIDE_PREFIX)) {
+                found.push(dir.join(name));
+                unlisted.push(dir.join(name));
+            }
+        }
+        found
+    }
+
     /// Creates and returns the empty directory into which the caller must durably write the store's files.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::carry_over::{KeptRevoked, NewerState, RestoredBackup, mark_restored};
 use super::declared_key::DeclaredKey;
 use super::delegation::{self, RENEW_INTERVAL_MS, TokenChange};
-use super::revocation::RING_SLOTS;
+use super::revocation::{self, RING_SLOTS};
 use super::user_state::{self, UserChange};
 use crate::core::cluster_pair::definition::{self, Kind};
 use crate::core::command::{Caller, Command, CommandRequest, IdentityChange, Quota, TenantChange};
@@ -22,31 +22,33 @@ use crate::core::test_support::CoreFixture;
 use crate::tables::cluster_pair::{self, ClusterRow, SharedRow};
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::marks::{ScmMark, TIMELINE};
-use crate::tables::revocation::{LedgerRow, PREFIX};
+use crate::tables::revocation::{LEDGER, LedgerRow, PREFIX};
 use crate::tables::secret::{self, OriginRow};
-use crate::tables::{LAYOUT, LAYOUT_FLOOR, TABLES, encode, meta};
+use crate::tables::{LAYOUT, LAYOUT_FLOOR, TABLES, encode, meta, restore};
 
 const USERS: [&str; 2] = ["ann", "bob"];
 
 #[derive(Clone)]
-struct Backup {
+pub(super) struct Backup {
     rows: Batch,
     created_ms: u64,
     layout: u32,
     sequence: u64,
 }
 
-/// An OM, and the latest of its marks that the other roles have seen.
-struct Cluster {
-    om: CoreFixture,
+pub(super) struct Cluster {
+    pub om: CoreFixture,
+    /// The latest of the OM's marks that the other roles have seen.
     witnessed: Mark,
+    /// The readable OMs that restores have replaced, the latest first.
+    replaced: Vec<CoreFixture>,
 }
 
 impl Cluster {
-    fn new(seed: u64, layout: u32) -> Self {
+    pub fn new(seed: u64, layout: u32) -> Self {
         let mut om = CoreFixture::new(seed);
         om.layout = layout;
-        Self { om, witnessed: Mark::default() }
+        Self { om, witnessed: Mark::default(), replaced: Vec::new() }
     }
 
     fn run_as(&mut self, user: &str, key: OriginRow, command: Command) -> Option<Op> {
@@ -59,14 +61,14 @@ impl Cluster {
         reply
     }
 
-    fn run(&mut self, command: Command) -> Option<Op> {
+    pub fn run(&mut self, command: Command) -> Option<Op> {
         self.run_as("root", OriginRow::default(), command)
     }
 
     fn put_key(&mut self, user: &str, access_key: &str) -> Option<OriginRow> {
         let key = DeclaredKey { user: user.into(), access_key: access_key.into(), is_root: false };
         self.run(Command::PutAccessKey { key, secret_key: "a secret".into() })?;
-        Some(OriginRow { access_key: access_key.into(), created_ms: self.om.now_ms, token: Bytes::new() })
+        Some(OriginRow { access_key: access_key.into(), created_ms: self.om.now_ms, ..OriginRow::default() })
     }
 
     fn revoke(&mut self, user: &str, access_key: &str) {
@@ -106,11 +108,30 @@ impl Cluster {
             .collect()
     }
 
-    fn needs_review(&self) -> bool {
-        LedgerRow::get(&self.om.store).unwrap().needs_review
+    fn ledger(&self) -> LedgerRow {
+        revocation::ledger(&self.om.store, self.om.now_ms).unwrap()
     }
 
-    fn back_up(&mut self) -> Backup {
+    pub fn needs_review(&self) -> bool {
+        self.ledger().needs_review
+    }
+
+    /// Checks that an OM whose upgrade is not finalized has only rows that the previous release knows.
+    fn check_layout(&self) {
+        let store = &self.om.store;
+        if self.om.layout < LAYOUT {
+            assert_eq!(store.scan_prefix(meta::TABLE, PREFIX, Bound::Unbounded).unwrap().count(), 0);
+            assert_eq!(store.get(meta::TABLE, LEDGER).unwrap(), None);
+            for (table, prefix) in [(meta::TABLE, crate::tables::revocation::SUSPENSIONS), (secret::REVOKED, &b""[..])]
+            {
+                assert_eq!(store.scan_prefix(table, prefix, Bound::Unbounded).unwrap().count(), 0);
+            }
+            assert!(restore::get(store).unwrap().is_none_or(|row| row.carried_sequence == 0));
+            assert!(!USERS.iter().any(|user| identity::get(store, IdentityKind::User, user).unwrap().is_deleted()));
+        }
+    }
+
+    pub fn back_up(&mut self) -> Backup {
         self.om.now_ms += 1;
         let mut rows = Batch::new();
         for (table, _) in TABLES {
@@ -130,19 +151,25 @@ impl Cluster {
         std::mem::replace(&mut self.om, om)
     }
 
-    fn restore(&mut self, backup: &Backup, is_readable: bool) -> KeptRevoked {
+    pub fn restore(&mut self, backup: &Backup, is_readable: bool) -> KeptRevoked {
         let old = self.replace(backup);
-        let newer = is_readable.then_some(NewerState { rows: &old.store, layout: old.layout, sequence: old.sequence });
+        if is_readable {
+            self.replaced.insert(0, old);
+        }
+        let states = self.replaced.iter().filter(|_| is_readable);
+        let newer =
+            Vec::from_iter(states.map(|it| NewerState { rows: &it.store, layout: it.layout, sequence: it.sequence }));
         let restored = RestoredBackup { id: "b", created_ms: backup.created_ms, layout: backup.layout };
         let mut batch = Batch::new();
-        let kept = mark_restored(&self.om.store, &mut batch, restored, newer, self.om.now_ms).unwrap();
+        let kept = mark_restored(&self.om.store, &mut batch, restored, &newer, self.om.now_ms).unwrap();
         self.om.store.write(&batch).unwrap();
         assert_eq!(invariants::check(&self.om.store).unwrap(), Vec::<String>::new());
         assert_eq!(kept.review.is_some(), self.needs_review());
+        self.check_layout();
         kept
     }
 
-    fn accept(&mut self) {
+    pub fn accept(&mut self) {
         self.om.sequence = self.witnessed.sequence + 1000;
         self.run(Command::AcceptRollback { lost: self.witnessed, next_sequence: 0 }).unwrap();
     }
@@ -202,8 +229,14 @@ impl Model {
                 cluster.change(user, UserChange::Delete);
                 self.issued.iter_mut().for_each(|it| it.is_revoked |= it.user == user);
             }
-            (5, _) => cluster.change(user, UserChange::Suspend),
-            (6..9, _) => cluster.change(user, UserChange::Resume),
+            (choice @ 5..9, _) => {
+                let before = cluster.suspended();
+                cluster.change(user, if choice == 5 { UserChange::Suspend } else { UserChange::Resume });
+                let ends_tokens = cluster.suspended() != before && cluster.om.layout == LAYOUT;
+                for it in self.issued.iter_mut().filter(|it| it.user == user && !it.presented.token.is_empty()) {
+                    it.is_revoked |= ends_tokens;
+                }
+            }
             // Tokens have no origin before the upgrade is finalized.
             _ if cluster.om.layout < LAYOUT => {}
             (9..11, _) => {
@@ -238,14 +271,14 @@ impl Model {
                 false => {}
             }
         }
-        cluster.run(Command::ConfirmRevocations).unwrap();
+        assert_eq!(cluster.run(Command::ConfirmRevocations).is_some(), cluster.om.layout == LAYOUT);
     }
 }
 
 #[test]
 fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
     let mut counts = BTreeMap::<_, usize>::new();
-    for seed in 0..60 {
+    for seed in 0..90 {
         let starts_old = seed % 3 == 0;
         let mut cluster = Cluster::new(seed, if starts_old { LAYOUT_FLOOR } else { LAYOUT });
         let (mut model, mut backups, mut has_lost) = (Model::default(), Vec::new(), starts_old);
@@ -258,7 +291,7 @@ fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
                     for _ in 0..=usize::from(cluster.om.one_in(4)) {
                         let (backup, known, suspended) = &backups[cluster.om.random_below(backups.len())];
                         let (before, is_readable) = (cluster.suspended(), !cluster.om.one_in(12));
-                        let ledger = LedgerRow::get(&cluster.om.store).unwrap();
+                        let ledger = cluster.ledger();
                         has_lost |= !is_readable || ledger.keys_and_users.max(ledger.tokens) > RING_SLOTS;
                         let is_reviewed = cluster.restore(backup, is_readable).review.is_some();
                         assert!(if is_reviewed { has_lost } else { is_readable }, "{at}");
@@ -274,7 +307,10 @@ fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
                         model.review(&mut cluster);
                     }
                 }
-                3 if cluster.om.layout < LAYOUT && cluster.om.one_in(3) => cluster.om.upgrade(),
+                3 if cluster.om.layout < LAYOUT && cluster.om.one_in(3) => {
+                    cluster.om.upgrade();
+                    model.review(&mut cluster);
+                }
                 _ => model.change(&mut cluster),
             }
             for (index, it) in model.issued.iter().enumerate() {
@@ -283,28 +319,44 @@ fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
             }
             let rows = cluster.om.store.scan_prefix(meta::TABLE, PREFIX, Bound::Unbounded).unwrap().count();
             assert!(rows as u64 <= 4 * RING_SLOTS, "{at}");
+            cluster.check_layout();
         }
     }
     assert!(counts.len() == 8 && counts[&(false, false, false)] > 20, "{counts:?}");
 }
 
 #[test]
-fn a_state_without_records_proves_revocations_only_if_it_continues_the_backup() {
-    let mut cluster = Cluster::new(1, LAYOUT_FLOOR);
-    let (leaked, other) = (cluster.put_key("bob", "K1").unwrap(), cluster.put_key("ann", "K2").unwrap());
-    let token = OriginRow { token: cluster.issue("ann", other.clone(), false).unwrap(), ..OriginRow::default() };
-    let older = cluster.back_up();
-    let between = cluster.put_key("bob", "K3").unwrap();
-    let newer = cluster.back_up();
-    cluster.revoke("bob", "K1");
-    cluster.cancel("ann", &token.token);
-    let kept = cluster.restore(&older, true);
-    assert_eq!(kept, KeptRevoked { access_keys: ["K1".into()].into(), tokens: 1, ..KeptRevoked::default() });
-    assert_eq!([&leaked, &token, &other].map(|it| cluster.works(it)), [false, false, true]);
-    cluster.accept();
-    assert!(!cluster.needs_review());
-    assert!(cluster.restore(&newer, true).review.is_some());
-    assert_eq!([&leaked, &token, &between].map(|it| cluster.works(it)), [false, false, true]);
+fn restores_before_the_finalization_keep_revocations_without_records() {
+    for (is_finalized, is_started) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = Cluster::new(1, LAYOUT_FLOOR);
+        let (leaked, other) = (cluster.put_key("bob", "K1").unwrap(), cluster.put_key("ann", "K2").unwrap());
+        let token = OriginRow { token: cluster.issue("ann", other.clone(), false).unwrap(), ..OriginRow::default() };
+        let older = cluster.back_up();
+        if is_finalized {
+            cluster.om.upgrade();
+        }
+        let (between, also_leaked) = (cluster.put_key("bob", "K3").unwrap(), cluster.put_key("bob", "K4").unwrap());
+        let newer = cluster.back_up();
+        cluster.revoke("bob", "K1");
+        cluster.revoke("bob", "K4");
+        cluster.cancel("ann", &token.token);
+        let kept = cluster.restore(&older, true);
+        assert_eq!((kept.access_keys, kept.tokens), (["K1".into()].into(), 1));
+        assert_eq!([&leaked, &token, &other].map(|it| cluster.works(it)), [false, false, true]);
+        if is_started {
+            cluster.accept();
+            cluster.run(Command::ReleaseRestore).unwrap();
+            assert!(cluster.needs_review() && cluster.run(Command::ConfirmRevocations).is_none());
+        }
+        assert!(cluster.restore(&newer, true).review.is_some());
+        let works = [&leaked, &also_leaked, &token, &between].map(|it| cluster.works(it));
+        assert_eq!(works, [false, false, false, true]);
+        cluster.accept();
+        cluster.om.upgrade();
+        assert!(cluster.needs_review());
+        cluster.run(Command::ConfirmRevocations).unwrap();
+        assert!(!cluster.needs_review());
+    }
 }
 
 #[test]

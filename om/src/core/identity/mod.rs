@@ -7,9 +7,11 @@ pub(crate) mod declared_key;
 pub(crate) mod delegation;
 pub(crate) mod deleted_name;
 pub(crate) mod key_times;
+pub(crate) mod lost_rules;
 pub(crate) mod origin;
 pub(crate) mod policy;
 pub(crate) mod revocation;
+pub(crate) mod revoked_secret;
 pub(super) mod secret;
 pub(super) mod stored_secret;
 pub(crate) mod tenant;
@@ -20,3 +22,5 @@ pub(crate) mod user_state;
 mod acl_test;
 #[cfg(test)]
 mod carry_over_test;
+#[cfg(test)]
+mod lost_rules_test;

@@ -4,29 +4,61 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ozone_kvstore::{Op as RowOp, Read, Result};
+use bytes::Bytes;
+use ozone_consensus::executor::Stamp;
+use ozone_kvstore::{Batch, Op as RowOp, Read, Result, Table};
 use ozone_proto::om::v1::om_response::Op;
 
 use super::delegation::RENEW_INTERVAL_MS;
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
-use crate::migrate::records_origins;
-use crate::tables::revocation::{LedgerRow, RevocationRow, Revoked, SLOTS};
+use crate::migrate::{records_origins, require_finalized};
+use crate::tables::identity::{self, IdentityKind, IdentityRow};
+use crate::tables::marks::TIMELINE;
+use crate::tables::revocation::{LedgerRow, RevocationRow, Revoked, SLOTS, put_suspension, suspension};
 use crate::tables::secret::{self, SecretRow};
-use crate::tables::{self, decode, encode, meta};
+use crate::tables::{self, decode, encode, meta, restore};
 
 /// LIMIT: the revocations in each ring. A further one replaces the oldest.
 pub(crate) const RING_SLOTS: u64 = if cfg!(test) { 16 } else { 10_000 };
 
-/// Records the revocations of a command: those in `tx.revoked`, and each key whose row it deletes or replaces.
-pub(crate) fn record(tx: &mut Tx<'_>) -> Result<()> {
-    let written = tx.batch.ops.iter().filter(|op| op.table() == secret::TABLE).filter_map(|op| match op {
+/// Returns the last value that a command has given each row of `table` that it has written or deleted.
+fn written(tx: &Tx<'_>, table: Table) -> BTreeMap<Bytes, Option<Bytes>> {
+    BTreeMap::from_iter(tx.batch.ops.iter().filter(|op| op.table() == table).filter_map(|op| match op {
         RowOp::Put { key, value, .. } => Some((key.clone(), Some(value.clone()))),
         RowOp::Delete { key, .. } => Some((key.clone(), None)),
         RowOp::DeleteRange { .. } => None,
-    });
-    let written = BTreeMap::from_iter(written);
-    if written.is_empty() && tx.revoked.is_empty() || !records_origins(tx.stamp.layout) {
+    }))
+}
+
+/// Gives a new number to each user whose suspension a command begins or ends. Its end counts too, because it may have
+/// begun before layout version 5, or in a history that was lost.
+fn record_suspensions(tx: &mut Tx<'_>) -> Result<()> {
+    for (key, value) in written(tx, identity::TABLE) {
+        let user = identity::name(&key)?;
+        let after = value.map(|it| decode::<IdentityRow>(identity::TABLE, it)).transpose()?.unwrap_or_default();
+        if key != IdentityKind::User.key(&user)
+            || after.suspended_until_ms == identity::get(tx.view, IdentityKind::User, &user)?.suspended_until_ms
+        {
+            continue;
+        }
+        let last = suspension(tx.view, &user)?;
+        let revoked_ms = last.filter(|_| after.suspended_until_ms == 0).map_or(tx.stamp.now_ms, |it| it.revoked_ms);
+        let sequence = tx.stamp.sequence.max(last.unwrap_or_default().sequence + 1);
+        put_suspension(&mut tx.batch, &user, &RevocationRow { revoked_ms, sequence, slot: 0 });
+    }
+    Ok(())
+}
+
+/// Records the suspensions and revocations of a command: those in `tx.revoked`, and each key whose row it deletes or
+/// replaces.
+pub(crate) fn record(tx: &mut Tx<'_>) -> Result<()> {
+    if !records_origins(tx.stamp.layout) {
+        return Ok(());
+    }
+    record_suspensions(tx)?;
+    let written = written(tx, secret::TABLE);
+    if written.is_empty() && tx.revoked.is_empty() {
         return Ok(());
     }
     let mut revoked = std::mem::take(&mut tx.revoked);
@@ -53,7 +85,8 @@ pub(super) fn add(tx: &mut Tx<'_>, revoked: &BTreeSet<Vec<u8>>) -> Result<()> {
     if revoked.is_empty() {
         return Ok(());
     }
-    let (mut ledger, now_ms, tokens) = (LedgerRow::get(tx.view)?, tx.stamp.now_ms, Revoked::Token(b"").key());
+    let (now_ms, tokens) = (tx.stamp.now_ms, Revoked::Token(b"").key());
+    let mut ledger = ledger(tx.view, now_ms)?;
     let mut filled = BTreeSet::new();
     for key in revoked {
         let is_token = key.starts_with(&tokens);
@@ -82,16 +115,29 @@ pub(super) fn add(tx: &mut Tx<'_>, revoked: &BTreeSet<Vec<u8>>) -> Result<()> {
     Ok(())
 }
 
-/// Returns when a user was last deleted, or 0. Her earlier sessions stay ended if her name is resumed.
-pub(crate) fn removed_ms(view: &dyn Read, user: &str, now_ms: u64) -> Result<u64> {
-    // A deletion that a wrong clock has dated in the future must not refuse every login until then.
-    Ok(Revoked::User(user).get(view)?.map(|row| row.revoked_ms).filter(|time| *time <= now_ms).unwrap_or(0))
+/// Returns the state of the records. Before layout version 5 it is not stored, so every loss of history until then
+/// still needs its review.
+pub(crate) fn ledger(view: &dyn Read, now_ms: u64) -> Result<LedgerRow> {
+    if let Some(row) = LedgerRow::get(view)? {
+        return Ok(row);
+    }
+    let has_lost = TIMELINE.head(view)?.recovery != 0 || restore::get(view)?.is_some();
+    Ok(if has_lost { LedgerRow::default().after_loss(now_ms) } else { LedgerRow::default() })
 }
 
-/// Records that an admin has reviewed the credentials.
+/// Asks for a review, because a restore or a rollback loses an unknown number of revocations.
+pub(crate) fn note_loss(view: &dyn Read, batch: &mut Batch, stamp: Stamp) -> Result<()> {
+    if records_origins(stamp.layout) {
+        ledger(view, stamp.now_ms)?.after_loss(stamp.now_ms).put(batch);
+    }
+    Ok(())
+}
+
+/// Records that an admin has reviewed who has access.
 pub(crate) fn confirm_review(tx: &mut Tx<'_>) -> std::result::Result<Op, CoreError> {
-    let ledger = LedgerRow::get(tx.view)?;
+    let ledger = ledger(tx.view, tx.stamp.now_ms)?;
     if ledger.needs_review {
+        require_finalized(tx.stamp.layout, "the confirmation of a review")?;
         LedgerRow { needs_review: false, ..ledger }.put(&mut tx.batch);
     }
     Ok(empty_response())

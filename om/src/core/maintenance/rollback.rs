@@ -4,11 +4,11 @@ use ozone_common::Error;
 use ozone_consensus::timeline::Mark;
 use ozone_proto::om::v1::om_response::Op;
 
+use crate::core::identity::revocation;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
 use crate::tables::marks::{self, ScmMark, TIMELINE};
 use crate::tables::restore::{self, RestoreRow};
-use crate::tables::revocation::LedgerRow;
 
 /// Makes this command the OM's latest mark, and raises the stored mark of the SCM to `scm`.
 pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError> {
@@ -26,7 +26,7 @@ pub(crate) fn accept_rollback(tx: &mut Tx<'_>, lost: Mark) -> Result<Op, CoreErr
     let restore = restore::get(tx.view)?;
     // The state from which a restore has taken the revocations may itself have lacked the last commands.
     if restore.as_ref().is_none_or(|row| row.is_accepted || row.carried_sequence < lost.sequence) {
-        LedgerRow::get(tx.view)?.after_loss(tx.stamp.now_ms).put(&mut tx.batch);
+        revocation::note_loss(tx.view, &mut tx.batch, tx.stamp)?;
     }
     if let Some(row) = restore {
         // A checkpoint predates the narrowing of its own pin.
