@@ -218,7 +218,8 @@ pub(crate) async fn serve<L: Log>(
         SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
     sessions.local_trust = config.local_trust.clone();
     let kms = ozone_kms::find(&config.kms, &env)?;
-    let shared = Shared::new(log, config, credentials.cluster, env, scm);
+    let mut shared = Shared::new(log, config, credentials.cluster, env, scm);
+    shared.tls = credentials.tls().cloned();
     let om = Arc::new(Om::new(shared, credentials.keys().clone(), kms.clone()));
     sessions.users = Some(om.access.clone());
     let tasks = om.shared.tasks.clone();

@@ -64,6 +64,8 @@ class S3:
         try:
             yield
         except ClientError as error:
+            if error.response["Error"]["Code"] == "InvalidToken":
+                raise Refused(error) from error
             raise_for(error.response["ResponseMetadata"]["HTTPStatusCode"], str(error))
             raise
 

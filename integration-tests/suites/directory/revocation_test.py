@@ -5,17 +5,18 @@ import time
 import pytest
 
 from harness.program import output
-from suites.directory.clients import S3, Console, Refused, Unavailable, sts_login
+from harness.wait import wait_for
+from suites.directory.clients import S3, Console, Hdfs, Refused, Unavailable, sts_login
 from suites.directory.ldap_servers import PASSWORD
 from suites.directory.testbed import CACHE_TIME, can_read
 
 
-def log_in_everywhere(testbed, user):
+def log_in_everywhere(testbed, user, password=PASSWORD):
     cluster, shell = testbed.cluster, testbed.shell()
-    output(shell.log_in(user, PASSWORD))
+    output(shell.log_in(user, password))
     return dict(zip(("access key", "delegation token"), testbed.clients(user), strict=True)) | {
-        "STS session": S3(cluster, sts_login(cluster, user, PASSWORD)),
-        "console": Console(cluster, "/session/password", user=user, password=PASSWORD),
+        "STS session": S3(cluster, sts_login(cluster, user, password)),
+        "console": Console(cluster, "/session/password", user=user, password=password),
         "command line": shell,
         "token of a login": shell.hdfs(),
     }
@@ -23,6 +24,11 @@ def log_in_everywhere(testbed, user):
 
 def readers(clients, key):
     return [name for name, client in clients.items() if can_read(client, "lake", key)]
+
+
+def reconnected(testbed, clients):
+    """The gateway verifies the token of an open HDFS connection only once a minute."""
+    return {name: Hdfs(testbed.cluster, it.token) if isinstance(it, Hdfs) else it for name, it in clients.items()}
 
 
 def expect_within_cache_time(observe, expected):
@@ -60,6 +66,33 @@ def test_ended_account_loses_every_credential(testbed, ldap, user, state):
     )
     verdict = admin.call("POST", "/access-tests", user=user, action="GetObject", bucket="lake", key="open/a")
     assert (verdict["allowed"], verdict["rule"]) == (False, "USER_REFUSED")
+
+
+def test_a_new_password_ends_what_came_from_the_old_one_and_no_key(testbed, ldap, user):
+    clients = log_in_everywhere(testbed, user)
+    assert readers(clients, "open/a") == list(clients)
+    # OpenLDAP dates a password in whole seconds.
+    second = int(time.time())
+    wait_for("the next second", lambda: int(time.time()) > second)
+    ldap.set_password(user, "Another-pass-2")
+    of_key = ["access key", "delegation token"]
+    expect_within_cache_time(lambda: readers(reconnected(testbed, clients), "open/a"), of_key)
+    later = log_in_everywhere(testbed, user, "Another-pass-2")
+    assert readers(later, "open/a") == list(later)
+
+
+def test_only_an_admins_suspension_ends_the_logins_for_good(testbed, ldap, user):
+    clients = log_in_everywhere(testbed, user)
+    ldap.end_account(user, "disabled")
+    expect_within_cache_time(lambda: readers({"job": clients["token of a login"]}, "open/a"), [])
+    ldap.enable(user)
+    expect_within_cache_time(lambda: readers({"job": clients["token of a login"]}, "open/a"), ["job"])
+    expect_within_cache_time(lambda: readers(reconnected(testbed, clients), "open/a"), list(clients))
+    testbed.ozone("s3", "user", "suspend", user)
+    testbed.ozone("s3", "user", "resume", user)
+    later = log_in_everywhere(testbed, user)
+    assert readers(later, "open/a") == list(later)
+    expect_within_cache_time(lambda: readers(reconnected(testbed, clients), "open/a"), ["access key"])
 
 
 def test_unreachable_directory_admits_only_local_users(testbed, ldap, user):

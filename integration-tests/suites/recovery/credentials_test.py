@@ -412,9 +412,10 @@ class Model:
         self.logged_out |= {it for it in self.credentials if it.kind == "console"}
         self.guessed.clear()
         self.credentials += [key for user in USERS for key in self.keys(user) if key not in self.credentials]
-        # A later backup can bring back the directories that a restore of an earlier one has removed.
+        # A later backup can bring back the directories and undo snapshots that a restore of an earlier one has removed.
         lost = kept["lostRules"]
-        assert not lost["changed"] and set(lost["revived"]) <= {f"keys in /s3v/{user}" for user in USERS}
+        revivable = {f"{kind} in /s3v/{user}" for kind in ("keys", "snapshots") for user in USERS}
+        assert not lost["changed"] and set(lost["revived"]) <= revivable
         assert bool(kept["review"]) == bool(lost["revived"]) == self.site.asks_for_review()
         self.host.run("admin restore confirm --yes")
 

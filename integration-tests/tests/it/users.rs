@@ -236,9 +236,10 @@ fn a_suspended_or_deleted_user_loses_every_protocol() {
     assert!(caller().is_ok() && list_over_s3(&key).contains("ListAllMyBucketsResult"));
     admin(&cluster, "s3 user suspend bob");
     assert!(caller().unwrap_err().message.contains("is suspended"));
-    assert_refused("is suspended", "is suspended", "is suspended");
+    assert_refused("is suspended", "was suspended", "is suspended");
     admin(&cluster, "s3 user resume bob");
-    assert_eq!(bob.whoami("--token-file ozone.token")["user"], "bob");
+    assert_eq!(bob.whoami("")["user"], "bob");
+    bob.refused("whoami --token-file ozone.token", &["was suspended"]);
     admin(&cluster, "s3 user delete bob --yes");
     assert_refused("was revoked", "cancelled", "InvalidAccessKeyId");
     assert_eq!(json("s3 user list --prefix acme"), json!([]));

@@ -24,7 +24,7 @@ const SALT_LEN: usize = 16;
 const TOKEN_KEY_INFO: &[u8] = b"ozone session token v1";
 const BASE32_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
-/// The contents of a session token. Tags 1–10 are in use. The format must stay compatible with servers of adjacent
+/// The contents of a session token. Tags 1–13 are in use. The format must stay compatible with servers of adjacent
 /// versions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionClaims {
@@ -59,6 +59,15 @@ pub struct SessionClaims {
     /// Whether the user has logged in with the password of an LDAP directory.
     #[prost(bool, tag = "10")]
     pub is_password_login: bool,
+    /// When that password was set, in milliseconds since the Unix epoch, or 0. A later change ends the session.
+    #[prost(uint64, tag = "11")]
+    pub password_changed_ms: u64,
+    /// The number of the user's latest suspension before the session, or 0. A later one ends the session.
+    #[prost(uint64, tag = "12")]
+    pub suspension: u64,
+    /// The time that tells `access_key` from a later key with the same secret. It is 0 in a session of release 0.3.0.
+    #[prost(uint64, tag = "13")]
+    pub key_origin_ms: u64,
 }
 
 /// The temporary credentials of a session. The type does not implement `Debug`, which keeps them out of logs.
@@ -131,9 +140,11 @@ impl SessionKey {
         self.derive("parent", secret).as_ref()[..16].to_vec()
     }
 
-    /// Returns whether the access key that created a session, which now has this `user` and `secret`, is unchanged.
-    pub fn is_parent_unchanged(&self, claims: &SessionClaims, user: &str, secret: &[u8]) -> bool {
-        claims.user == user && self.secret_mac(secret) == claims.secret_mac
+    /// Returns whether the access key that created a session, which now has these properties, is unchanged. An OM of
+    /// release 0.3.0 reports an `origin_ms` of 0.
+    pub fn is_parent_unchanged(&self, claims: &SessionClaims, user: &str, secret: &[u8], origin_ms: u64) -> bool {
+        let is_same_key = claims.key_origin_ms == origin_ms || claims.key_origin_ms == 0 || origin_ms == 0;
+        is_same_key && claims.user == user && self.secret_mac(secret) == claims.secret_mac
     }
 
     /// Derives the encryption key of one token from its salt. Each token has its own key, so a fixed nonce is safe.

@@ -24,7 +24,7 @@ use crate::tables::site::{self, RemoteRow};
 use crate::tables::{decode, encode};
 
 /// The tables that contain secrets, in the order of the scan.
-const TABLES: [Table; 3] = [secret::TABLE, delegation::TABLE, site::REMOTES];
+const TABLES: [Table; 4] = [secret::TABLE, secret::REVOKED, delegation::TABLE, site::REMOTES];
 /// LIMIT: maximum number of rows that one step reads and rewrites.
 const ROWS_MAX: usize = 256;
 /// Interval at which a member checks for a new term or key, in milliseconds.
@@ -105,7 +105,7 @@ fn plan(
 
 /// Returns a row's new value, unless the key `current` already encrypts its secret.
 fn reencrypt(cipher: &SecretCipher, current: u32, table: Table, value: Bytes) -> Result<Option<Bytes>, CoreError> {
-    if table == secret::TABLE {
+    if table == secret::TABLE || table == secret::REVOKED {
         let row: SecretRow = decode(table, value)?;
         if key_id(&row.encrypted) == Some(current) {
             return Ok(None);

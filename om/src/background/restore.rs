@@ -15,6 +15,7 @@ use crate::core::identity::{origin, user_state};
 use crate::core::restore::{plan, record};
 use crate::log::Log;
 use crate::service::AccessService;
+use crate::tables::secret::OriginRow;
 use crate::tables::snapshot_restore::{self as table, RestoreRow};
 
 /// Interval between the searches for expired records.
@@ -89,9 +90,10 @@ fn is_lasting(error: &Error) -> bool {
 
 async fn advance<L: Log>(service: &AccessService<L>, restore: (BucketId, u64), row: &RestoreRow) -> Result<(), Error> {
     let shared = &service.shared;
-    origin::require_current(&shared.log.view(), row.origin.as_ref(), ErrorCode::PermissionDenied, "the restore")?;
-    origin::require_same_user(&shared.log.view(), &row.author.user, restore.1, "the restore")?;
-    user_state::require_active(&shared.log.view(), &row.author.user, shared.now_ms())?;
+    let (author, origin) = (&row.author.user, OriginRow::or_unknown(row.origin.as_ref()));
+    origin::require_current(&shared.log.view(), author, &origin, ErrorCode::PermissionDenied, "the restore")?;
+    shared.require_origin(author, &origin, "the restore").await?;
+    user_state::require_active(&shared.log.view(), author, shared.now_ms())?;
     let user = service.restore_rights(&row.author, row.always_checks_acls).await?;
     let settings = shared.config.settings();
     let steps = shared.read_blocking(move |view| plan::next_steps(view, &settings, restore, user)).await?;

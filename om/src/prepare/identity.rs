@@ -1,12 +1,12 @@
 //! Determines on whose behalf a call is made, from the peer's credential and the claims that it may make.
 
-use bytes::Bytes;
 use ozone_common::id::ClientId;
 use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
 use ozone_proto::om::v1::CallOrigin;
 use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::{IncomingCall, Peer, PeerCredential, UserMethod};
+use prost::Message;
 
 use crate::core::command::Origin;
 use crate::tables::secret::OriginRow;
@@ -136,6 +136,7 @@ impl Identity {
             peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Admin && subject.id == user);
         let is_admin_user = has_admin_certificate || !user.is_empty() && admins.contains(&user);
         let is_login = matches!(&peer.credential, PeerCredential::User(user) if user.is_login);
+        let key = OriginRow { real_user: client.real_user.clone(), ..origin_of(peer, &client) };
         Self {
             client: peer.client,
             role: peer.role,
@@ -144,14 +145,7 @@ impl Identity {
             user,
             real_user: client.real_user,
             access_key: client.access_key,
-            key: match &peer.credential {
-                PeerCredential::User(user) => OriginRow {
-                    access_key: user.access_key.clone(),
-                    created_ms: user.key_created_ms,
-                    token: user.token.clone(),
-                },
-                _ => OriginRow { access_key: client.origin_key, created_ms: client.origin_key_ms, token: Bytes::new() },
-            },
+            key,
             admin: is_admin_user && client.session_policy.is_empty(),
             is_admin_user,
             gateway_authorized: gateway_authorized && serves_s3,
@@ -210,6 +204,22 @@ impl Identity {
     /// refuses.
     pub fn has_passed_policies(&self) -> bool {
         self.gateway_authorized || self.protocol == Protocol::S3
+    }
+}
+
+/// Returns the credential with which whatever a call starts ends. The OM itself has encoded it, when it verified the
+/// user's connection or the console's login.
+fn origin_of(peer: &Peer, client: &CallOrigin) -> OriginRow {
+    let decode = |encoded: &[u8]| OriginRow::decode(encoded).unwrap_or_default();
+    match &peer.credential {
+        PeerCredential::User(user) => decode(&user.origin),
+        PeerCredential::Certificate(subject) if subject.role == CertificateRole::Admin => {
+            OriginRow { certificate: subject.id.clone(), ..OriginRow::default() }
+        }
+        _ => {
+            let repeated = decode(&hex::decode(&client.credential_origin).unwrap_or_default());
+            OriginRow { access_key: client.origin_key.clone(), ..repeated }
+        }
     }
 }
 

@@ -1,14 +1,16 @@
 //! The handler for access keys whose names and secrets an admin chooses.
 
 use bytes::Bytes;
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::secret::{check_name, check_secret};
 use super::{Context, UserService, reply};
 use crate::core::command::Command;
 use crate::core::identity::declared_key::{self, DeclaredKey};
+use crate::core::identity::revoked_secret;
 use crate::log::Log;
+use crate::tables::secret::SecretRow;
 
 /// Validates the names and the secret in a request.
 ///
@@ -39,12 +41,21 @@ impl<L: Log> UserService<L> {
         }
         let key = DeclaredKey { user, access_key, is_root };
         let inspected = key.clone();
-        let found = self.shared.read_blocking(move |view| declared_key::inspect(view, &inspected)).await?;
-        let is_current = found.row.as_ref().is_some_and(|row| {
-            // A secret that cannot be decrypted is replaced.
-            let stored = self.access.secrets.reveal_text(row.secret_key.clone(), &row.encrypted);
-            row.is_root == is_root && found.previous_user.is_none() && stored.is_ok_and(|stored| stored == secret_key)
+        let read = self.shared.read_blocking(move |view| {
+            let revoked = revoked_secret::of_key(view, &inspected.user, &inspected.access_key)?;
+            Ok((declared_key::inspect(view, &inspected)?, revoked))
         });
+        let (found, revoked) = read.await?;
+        // A secret that cannot be decrypted is replaced.
+        let has_secret = |row: &SecretRow| {
+            self.access.secrets.reveal_text(row.secret_key.clone(), &row.encrypted).is_ok_and(|it| it == secret_key)
+        };
+        let unchanged = found.row.as_ref().filter(|row| has_secret(row));
+        if unchanged.is_none() && revoked.iter().any(has_secret) {
+            let text = format!("this secret of access key `{}` was revoked; declare a new secret", key.access_key);
+            return Err(Error::new(ErrorCode::EntityInUse, text));
+        }
+        let is_current = unchanged.is_some_and(|row| row.is_root == is_root) && found.previous_user.is_none();
         let created = found.row.is_none();
         let change = om::AccessKeyChange { created, updated: !created && !is_current, revoked: found.replaced };
         if !dry_run && change != om::AccessKeyChange::default() {

@@ -76,6 +76,9 @@ impl ServiceFixture {
             }
             claims.secret_mac = key.secret_mac(&parent.secret);
         }
+        let user = if parent.is_some() { &claims.user } else { &claims.federated_user };
+        let last = crate::core::identity::user_state::last_suspension(&self.om.shared.log.view(), user);
+        claims.suspension = last.unwrap().sequence;
         let issued = key.issue(&claims, &*self.om.shared.env.rng);
         credential(UserMethod::Session, issued.token, issued.secret_key)
     }

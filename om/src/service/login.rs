@@ -4,19 +4,29 @@ use bytes::Bytes;
 use ozone_common::limits::STS_SESSION_SECONDS;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::session::{Credentials, SessionClaims, SessionKey};
+use ozone_ldap::Account;
 use ozone_proto::om::v1::{self as om, om_response::Op};
-use ozone_rpc::session::{ConnectionInfo, ReceivedProof, UserCredential, UserMethod, UserVerifier};
+use ozone_rpc::session::{ConnectionInfo, ReceivedProof, UserCredential, UserMethod};
 
 use super::authentication::denial_as;
 use super::{UserService, reply};
 use crate::core::command::IdentityKind;
-use crate::core::identity::tenant;
+use crate::core::identity::{tenant, user_state};
 use crate::log::Log;
 use crate::tables;
+use crate::tables::secret::OriginRow;
 
 impl<L: Log> UserService<L> {
     pub(super) fn login_methods(&self) -> Bytes {
         reply(Op::LoginMethods(om::LoginMethods { password: self.shared.config.ldap.is_set() }))
+    }
+
+    /// Returns the number of the latest suspension of a user who logs in. Fails if it still lasts.
+    fn past_suspension(&self, user: &str) -> Result<u64, Error> {
+        // ORDER: the number is read first, so that it is never that of a suspension which begins in between.
+        let last = user_state::last_suspension(&self.shared.log.view(), user).map_err(|it| crate::error::store(&it))?;
+        self.access.require_active(user).map_err(|error| denial_as(ErrorCode::Unauthenticated, error))?;
+        Ok(last.sequence)
     }
 
     pub(super) async fn password_login(&self, request: om::PasswordLogin) -> Result<Bytes, Error> {
@@ -27,8 +37,9 @@ impl<L: Log> UserService<L> {
         // Only the leader records the entry, which must happen before the name has a session.
         self.shared.log.require_leader().await?;
         self.shared.log.read_barrier().await?;
-        let user = self.shared.accounts.authenticate(&user, &password).await?;
-        self.access.require_active(&user).map_err(|error| denial_as(ErrorCode::Unauthenticated, error))?;
+        let Account { name: user, password_changed_ms, .. } =
+            self.shared.accounts.authenticate(&user, &password).await?;
+        let suspension = self.past_suspension(&user)?;
         let standing = self.shared.standing(&user).await?;
         standing.refusal.filter(|_| standing.is_replaced).map_or(Ok(()), Err)?;
         let issued_ms = self.shared.now_ms();
@@ -36,7 +47,7 @@ impl<L: Log> UserService<L> {
         // The token has no groups, because they can change while it lasts.
         let claims =
             SessionClaims { federated_user: user.clone(), issued_ms, expires_ms, name, policy, ..Default::default() };
-        let claims = SessionClaims { is_password_login: true, ..claims };
+        let claims = SessionClaims { is_password_login: true, password_changed_ms, suspension, ..claims };
         let Credentials { access_key, secret_key, token: session_token } =
             SessionKey::current(&self.access.key_ring)?.issue(&claims, &*self.shared.env.rng);
         Ok(reply(Op::LoginSession(om::LoginSession { user, access_key, secret_key, session_token, expires_ms })))
@@ -48,7 +59,10 @@ impl<L: Log> UserService<L> {
             false => (UserMethod::Session, request.session_token),
         };
         let credential = UserCredential { method, id: id.into(), secret: request.secret_key.into() };
-        let user = self.access.verify(ReceivedProof::from_secret(&credential, &ConnectionInfo::default())).await?;
+        let proof = ReceivedProof::from_secret(&credential, &ConnectionInfo::default());
+        let (user, origin) = self.access.verify_proof(proof).await?;
+        // A login with an access key ends with a suspension, although the key does not.
+        let suspension = origin.suspension.or(Some(self.past_suspension(&user.name)?));
         let groups = self.access.principal(&user.name, &user.groups).await?.groups.clone();
         let row = tables::identity::get(&self.shared.log.view(), IdentityKind::User, &user.name);
         let role = row.map_err(|error| crate::error::store(&error))?.role;
@@ -62,7 +76,7 @@ impl<L: Log> UserService<L> {
             role: role as i32,
             user: user.name,
             origin_key: user.access_key,
-            origin_key_ms: user.key_created_ms,
+            credential_origin: hex::encode(tables::encode(&OriginRow { suspension, ..origin })),
         })))
     }
 }

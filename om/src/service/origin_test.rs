@@ -7,9 +7,11 @@ use ozone_common::env::{Rng, SeededRng};
 use ozone_iam::session::SessionClaims;
 use ozone_proto::om::v1::UserChange::{DeleteUser, ResumeUser, SuspendUser};
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response::Op as Reply};
+use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::{Peer, PeerCredential, UserCredential, UserMethod};
 
 use super::authentication_test::credential;
+use super::authorization_test::certified;
 use super::policy_test::{Lake, lake, statement};
 use super::service_test::{ServiceFixture, client};
 
@@ -75,6 +77,10 @@ async fn a_credential_works_exactly_until_its_key_ends() {
                         lake.change_user("bob", ResumeUser).await;
                         ended = Some("");
                     }
+                    let has_changed = is_suspended != (change == SuspendUser);
+                    for it in issued.iter_mut().filter(|it| it.credential.method != UserMethod::AccessKey) {
+                        it.has_ended |= has_changed;
+                    }
                     is_suspended = change == SuspendUser;
                 }
                 5..7 if !issued.is_empty() => {
@@ -125,24 +131,50 @@ async fn a_token_outlasts_the_expiry_of_its_key_and_the_keys_that_it_has_not_com
 }
 
 #[tokio::test]
-async fn a_login_of_a_deleted_user_does_not_return_for_a_new_user_of_that_name() {
+async fn no_login_returns_when_a_suspended_or_deleted_user_is_resumed() {
     let lake = Lake::without_bucket(true);
     let log_in = || {
         let (federated_user, issued_ms) = ("oidc:bob".into(), lake.0.om.shared.now_ms());
         lake.0.new_session(None, SessionClaims { federated_user, issued_ms, ..Default::default() })
     };
-    let (session, token) = (log_in(), lake.0.token_from(&client(1, "bob")).await.unwrap());
     let works = async |credential: &UserCredential| lake.0.connect(credential).await.is_some();
-    for (change, works_again) in [(SuspendUser, true), (DeleteUser, false)] {
-        lake.0.clock.advance(1);
-        for (user, credential) in [("oidc:bob", &session), ("bob", &token)] {
-            lake.change_user(user, change).await;
-            assert!(!works(credential).await);
-            lake.change_user(user, ResumeUser).await;
-            assert_eq!(works(credential).await, works_again, "{user} {change:?}");
+    for change in [SuspendUser, DeleteUser, SuspendUser] {
+        let token = lake.0.token_from(&client(1, "bob")).await.unwrap();
+        let admin = certified(CertificateRole::Admin, "eve");
+        let request = om::OmRequest { op: Some(Op::IssueToken(Default::default())), ..Default::default() };
+        let issued = lake.0.call_as(admin, lake.0.sequence(), "ann", request).await;
+        let Ok(Reply::DelegationToken(issued)) = issued else { panic!("{issued:?}") };
+        let as_another = credential(UserMethod::DelegationToken, issued.identifier, issued.password);
+        for (user, credential) in [("oidc:bob", &log_in()), ("bob", &token), ("eve", &as_another)] {
+            assert!(works(credential).await, "{user} {change:?}");
+            for step in [change, ResumeUser] {
+                lake.change_user(user, step).await;
+                assert!(!works(credential).await, "{user} {change:?} {step:?}");
+            }
         }
     }
-    assert!(works(&log_in()).await);
+}
+
+#[tokio::test]
+async fn no_declaration_brings_back_a_revoked_secret() {
+    let set = Op::SetSecret(om::SetSecret { user: "bob".into(), secret_key: "a-chosen-secret".into() });
+    let delete = Op::ChangeUser(om::ChangeUser { user: "bob".into(), change: DeleteUser.into() });
+    for end in [revoke(""), revoke("bob"), set, delete] {
+        let lake = Lake::without_bucket(true);
+        // A declaration can return to a secret that only another declaration has replaced.
+        for secret in ["leaked-secret", "other-secret", "leaked-secret"] {
+            lake.0.clock.advance(1);
+            lake.run("root", put_key("bob", secret)).await.unwrap();
+        }
+        lake.run("root", end.clone()).await.unwrap();
+        lake.change_user("bob", ResumeUser).await;
+        for _ in 0..2 {
+            lake.0.clock.advance(1);
+            let error = lake.run("root", put_key("bob", "leaked-secret")).await.unwrap_err();
+            assert!(error.message.contains("was revoked; declare a new secret"), "{end:?}: {error}");
+            lake.run("root", put_key("bob", "another-secret")).await.unwrap();
+        }
+    }
 }
 
 #[tokio::test]
@@ -160,6 +192,12 @@ async fn no_command_creates_a_deleted_user_until_the_name_is_resumed() {
         Op::SetSecret(om::SetSecret { user: "bob".into(), secret_key: "a-chosen-secret".into() }),
         put_key("K1", "a-chosen-secret"),
         Op::ChangeTenantUser(assign),
+        Op::ChangeIdentity(om::ChangeIdentity {
+            name: "dev".into(),
+            group: true,
+            change: om::IdentityChange::AddUser.into(),
+            what: "bob".into(),
+        }),
     ] {
         let cluster = Lake::new(true).await;
         let address = lake().map(|lake| om::BucketAddress { bucket: "his".into(), ..lake });

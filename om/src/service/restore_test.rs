@@ -154,10 +154,9 @@ async fn a_restore_ends_with_its_key_and_with_a_suspension_also_of_an_admin() {
 }
 
 #[tokio::test]
-async fn a_restore_ends_with_its_token_and_its_deleted_user_but_not_with_the_expiry_of_its_token() {
-    for (event, expected) in
-        [("cancel", RestoreState::Failed), ("delete", RestoreState::Failed), ("expire", RestoreState::Done)]
-    {
+async fn a_restore_ends_with_its_token_and_a_past_suspension_but_not_with_the_expiry_of_its_token() {
+    for event in ["cancel", "suspend", "delete", "expire"] {
+        let expected = if event == "expire" { RestoreState::Done } else { RestoreState::Failed };
         let lake = Lake::new(true).await;
         lake.expect("alice", [snapshot(), remove("open/a", false)].map(|op| (op, true))).await;
         let token = lake.0.token_from(&super::service_test::client(1, "alice")).await.unwrap();
@@ -168,8 +167,9 @@ async fn a_restore_ends_with_its_token_and_its_deleted_user_but_not_with_the_exp
                 let cancel = om::CancelToken { identifier: token.id, password: token.secret };
                 lake.run("alice", Op::CancelToken(cancel)).await.unwrap();
             }
-            "delete" => {
-                lake.change_user("alice", om::UserChange::DeleteUser).await;
+            "suspend" | "delete" => {
+                let change = if event == "delete" { om::UserChange::DeleteUser } else { om::UserChange::SuspendUser };
+                lake.change_user("alice", change).await;
                 lake.change_user("alice", om::UserChange::ResumeUser).await;
             }
             _ => lake.0.clock.advance(DAY_MS),
@@ -185,9 +185,11 @@ async fn no_restore_starts_with_a_key_that_was_revoked_after_the_console_verifie
     lake.0.new_key("alice", "first-secret").await;
     let ms = crate::tables::secret::get(&lake.0.om.shared.log.view(), "alice").unwrap().unwrap().origin_ms();
     let keys = [("revoked", ms, false), ("alice", ms - 1, false), ("alice", ms, true)];
-    for (access_key, origin_key_ms, is_started) in keys {
+    for (access_key, created_ms, is_started) in keys {
         let (protocol, origin_key) = ("console".into(), access_key.into());
-        let origin = om::CallOrigin { protocol, origin_key, origin_key_ms, ..Default::default() };
+        let row = crate::tables::secret::OriginRow { created_ms, ..Default::default() };
+        let credential_origin = hex::encode(crate::tables::encode(&row));
+        let origin = om::CallOrigin { protocol, origin_key, credential_origin, ..Default::default() };
         let started = lake.send(super::service_test::gateway(), "alice", Some(origin), start("", "")).await;
         assert_eq!(super::policy_test::is_allowed(started), is_started, "{access_key}");
     }

@@ -8,6 +8,7 @@ use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_consensus::group::GroupTime;
+use ozone_rpc::tls::Tls;
 use tokio_util::task::TaskTracker;
 
 use super::Context;
@@ -40,6 +41,8 @@ pub(crate) struct Shared<L> {
     pub missed_snapshots: Missed,
     pub ranger: Loaded,
     pub accounts: Accounts,
+    /// The certificates that this OM trusts, if the cluster has any.
+    pub tls: Option<Tls>,
     /// Whether the layout version is known to be one that this build serves. It is never lowered.
     pub(super) serves_layout: AtomicBool,
     pub(super) os_groups: OsGroups,
@@ -58,6 +61,7 @@ impl<L: Log> Shared<L> {
             ranger: Loaded::default(),
             serves_layout: AtomicBool::new(false),
             accounts: Accounts::new(&config, &env),
+            tls: None,
             os_groups: OsGroups::new(env.clock.clone(), os_groups::from_system),
             directories: Arc::default(),
             prefetcher: Prefetcher::default(),

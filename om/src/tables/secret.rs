@@ -1,6 +1,7 @@
 //! S3 access keys and their secrets.
 //!
-//! `secret`: access key → [`SecretRow`].
+//! - `secret`: access key → [`SecretRow`].
+//! - `revoked_secret`: user ‖ 0 ‖ [`SecretRow::origin_ms`] ‖ access key → the key's last [`SecretRow`].
 //!
 //! As in Apache Ozone, a user's first access key is the user name. Additional access keys are random or chosen by an
 //! admin, and are listed in the user's row in `identity`.
@@ -9,6 +10,8 @@ use ozone_kvstore::{Read, Result, Table};
 
 /// The table of S3 secrets.
 pub const TABLE: Table = Table("secret");
+/// The table of the secrets that were revoked, which no declaration may bring back. Since layout version 5.
+pub const REVOKED: Table = Table("revoked_secret");
 
 /// The secret of an access key. Tags 1–8 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -40,7 +43,7 @@ pub struct SecretRow {
     pub misdated_ms: u64,
 }
 
-/// The credential with which a delegation token or a restore was requested. Tags 1–3 in use.
+/// The credential with which a delegation token or a restore was requested. Tags 1–7 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct OriginRow {
     /// The access key. Empty if the user had another credential, such as a Kerberos ticket.
@@ -52,6 +55,26 @@ pub struct OriginRow {
     /// The identifier of the delegation token that the user presented, or empty.
     #[prost(bytes = "bytes", tag = "3")]
     pub token: bytes::Bytes,
+    /// The number of the user's latest suspension at that time, or 0. A later one ends what has this origin. It is
+    /// absent while a caller presents a credential that outlasts suspensions, such as an access key.
+    #[prost(uint64, optional, tag = "4")]
+    pub suspension: Option<u64>,
+    /// The proxy user or admin who acted as the user, or empty. Her suspension counts too.
+    #[prost(string, tag = "5")]
+    pub real_user: String,
+    /// The ID of the admin's certificate, or empty.
+    #[prost(string, tag = "6")]
+    pub certificate: String,
+    /// If the user logged in with a password of the LDAP directory, when that was set, or 0 if that is unknown.
+    #[prost(uint64, optional, tag = "7")]
+    pub password_changed_ms: Option<u64>,
+}
+
+impl OriginRow {
+    /// Returns a stored origin. A row from before layout version 5 has none, and is older than every suspension.
+    pub fn or_unknown(stored: Option<&Self>) -> Self {
+        stored.cloned().unwrap_or_else(|| Self { suspension: Some(0), ..Self::default() })
+    }
 }
 
 impl SecretRow {

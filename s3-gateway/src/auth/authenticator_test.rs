@@ -446,7 +446,7 @@ async fn session_ends_on_expiry_or_parent_secret_change() {
     let (authenticator, rng) = (new_authenticator(), ozone_common::env::SeededRng::new(1));
     let caller = async |access_key: &str, token: Option<&str>| {
         let key_owner = authenticator.resolve_access_key(access_key, token.map(str::as_bytes), NOW_MS).await.unwrap();
-        StsCaller { identity: VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, None) }
+        StsCaller::new(key_owner, NOW_MS)
     };
     let claims = SessionClaims { expires_ms: NOW_MS + 1000, ..SessionClaims::default() };
     let credentials =

@@ -6,7 +6,7 @@ use ozone_common::env::Rng;
 use ozone_rpc::login_throttle::Client;
 use ring::digest::{SHA256, digest};
 
-use super::{AuthMethod, Authenticator, Credentials, SessionClaims, StsCaller, VerifiedIdentity};
+use super::{Authenticator, Credentials, SessionClaims, StsCaller};
 use crate::error::{S3Code, S3Error, S3Result};
 
 const PREFIX: &str = "o3.";
@@ -37,8 +37,7 @@ impl Authenticator {
         };
         self.throttled(client, &sent.access_key, &owner, verify).await?;
         // A bucket policy that refuses presigned URLs or old signatures is not meant for this client.
-        let identity = VerifiedIdentity::new(owner, AuthMethod::HeaderV4, Some(now_ms));
-        Ok(StsCaller { identity })
+        Ok(StsCaller::new(owner, now_ms))
     }
 
     /// Issues credentials with the policy of `claims`, which end no later than the caller's own session. Returns them

@@ -68,6 +68,7 @@ impl Authenticator {
                 let key = key_owner.secret().signing_key(day, region);
                 self.throttled(client, access_key, &key_owner, || verify_policy_signature(&key, policy, &signature))
                     .await?;
+                key_owner.check_presigned(Some(date_ms))?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV4, Some(date_ms))
             }
             (Some(other), None) => {
@@ -85,6 +86,7 @@ impl Authenticator {
                 let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret().bytes());
                 self.throttled(client, access_key, &key_owner, || verify_policy_signature(&key, policy, &signature))
                     .await?;
+                key_owner.check_presigned(None)?;
                 VerifiedIdentity::new(key_owner, AuthMethod::FormV2, None)
             }
         };

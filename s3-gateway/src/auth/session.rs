@@ -150,7 +150,7 @@ mod tests {
         let issue = || sessions.issue(&SessionClaims::default(), Some(&parent), &rng).unwrap().token;
         let is_valid = |token: &String| {
             let decoded = sessions.decode(token.as_bytes());
-            decoded.is_ok_and(|session| session.key.is_parent_unchanged(&session.claims, "", parent.bytes()))
+            decoded.is_ok_and(|session| session.key.is_parent_unchanged(&session.claims, "", parent.bytes(), 0))
         };
         let (old_token, old_key, new_key) = (issue(), keys.current(Purpose::Session).unwrap(), Key::new(1, [9; 32]));
         keys.update(Purpose::Session, 1, vec![old_key, new_key.clone()]).unwrap();

@@ -100,15 +100,24 @@ impl Startup {
                 tracing::warn!("{warning}");
             }
         };
-        // The root credentials are separate, so that the admin can use them if the file cannot be applied.
-        if let Some(root) = self.root.clone() {
-            let declarations = Declarations { access_keys: vec![root_key(admin, root)], ..Declarations::default() };
-            declarations.apply(target, report).await.map_err(|error| error.context("root credentials"))?;
+        // The root credentials and the file are separate, so that each applies even if the other is refused.
+        let root = self
+            .root
+            .clone()
+            .map(|root| Declarations { access_keys: vec![root_key(admin, root)], ..Declarations::default() });
+        let mut failure: Option<Error> = None;
+        for (source, declarations) in [("root credentials", &root), ("cluster.apply", &self.file)] {
+            let Some(declarations) = declarations else { continue };
+            match declarations.apply(target, report).await.map_err(|error| error.context(source)) {
+                Err(error) if is_outage(&error) => return Err(error),
+                Err(error) => {
+                    let earlier = failure.map(|it| format!("{}; ", it.message)).unwrap_or_default();
+                    failure = Some(Error::new(error.code, format!("{earlier}{}", error.message)));
+                }
+                Ok(()) => {}
+            }
         }
-        match &self.file {
-            Some(file) => file.apply(target, report).await.map_err(|error| error.context("cluster.apply")),
-            None => Ok(()),
-        }
+        failure.map_or(Ok(()), Err)
     }
 
     /// Does the part of `role` in applying the declarations. Call it before the role starts, once logging is set up.
@@ -147,7 +156,7 @@ impl Startup {
             connect(role, &settings, &admin, env).map_err(|error| error.context("failed to connect as an admin"))?;
         let outcome = loop {
             match self.apply(&client, &admin).await {
-                Err(error) if matches!(error.code, ErrorCode::Unavailable | ErrorCode::DeadlineExceeded) => {
+                Err(error) if is_outage(&error) => {
                     tracing::info!(%error, "waiting for the OMs, to apply the declarations");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -157,6 +166,10 @@ impl Startup {
         client.shutdown().await;
         outcome
     }
+}
+
+fn is_outage(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::Unavailable | ErrorCode::DeadlineExceeded)
 }
 
 /// Returns whether this host can authenticate as an admin.

@@ -129,10 +129,8 @@ pub struct VerifiedUser {
     pub method: UserMethod,
     /// The permanent access key that the credential is or was made with. Empty if there is none.
     pub access_key: String,
-    /// When that key got the secret that was verified, in milliseconds since the Unix epoch.
-    pub key_created_ms: u64,
-    /// The identifier of the credential, if it is a delegation token. Otherwise empty.
-    pub token: Bytes,
+    /// The verifier's record of where the credential has come from, in a form that only the verifier knows.
+    pub origin: Bytes,
     /// The temporary access key, if the credential is an STS session. Otherwise empty.
     pub session_key: String,
     /// The groups that an identity provider asserted.

@@ -74,7 +74,7 @@ impl Principal {
             return Err(Error::new(ErrorCode::PermissionDenied, text));
         }
         if self.suspended_until_ms != 0 && now_ms() < self.suspended_until_ms {
-            return Err(user_state::suspended(&self.user));
+            return Err(user_state::suspended(&self.user, self.suspended_until_ms));
         }
         Ok(())
     }

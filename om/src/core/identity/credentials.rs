@@ -1,6 +1,6 @@
 //! Ends all credentials of a user in one transaction.
 
-use super::{delegation, policy, secret};
+use super::{delegation, policy, revoked_secret, secret};
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::tables::identity::{self, IdentityKind, IdentityRow};
@@ -18,6 +18,7 @@ pub(crate) fn end_all(tx: &mut Tx<'_>, user: &str) -> Result<IdentityRow, CoreEr
     if crate::tables::secret::get_owned(tx.view, user, user)?.is_some() {
         access_keys.push(user.to_owned());
     }
+    revoked_secret::keep(tx, user, &access_keys)?;
     secret::remove(tx, &access_keys);
     policy::put_identity(tx, IdentityKind::User, user, &row);
     delegation::cancel_tokens(tx, user, |_, _| true, |_| false)?;

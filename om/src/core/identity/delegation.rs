@@ -19,6 +19,7 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::tables::delegation::{self as rows, TokenRow};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::revocation::Revoked;
+use crate::tables::secret::OriginRow;
 use crate::tables::{decode, split_u64};
 
 /// How long a token is valid after it was issued or renewed.
@@ -182,7 +183,8 @@ pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(I
     let token = Identifier::decode(identifier)?;
     match rows::get(view, identifier)? {
         Some(row) if now_ms < row.expires_ms => {
-            origin::require_current(view, row.origin.as_ref(), ErrorCode::InvalidToken, &token)?;
+            let origin = OriginRow::or_unknown(row.origin.as_ref());
+            origin::require_current(view, &token.owner, &origin, ErrorCode::InvalidToken, &token)?;
             Ok((token, row))
         }
         _ => Err(Error::new(ErrorCode::InvalidToken, format!("{token} is expired, cancelled or unknown")).into()),

@@ -4,7 +4,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::stored_secret::NewSecret;
-use super::{delegation, deleted_name, key_times, policy, tenant};
+use super::{delegation, deleted_name, key_times, policy, revoked_secret, tenant, user_state};
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, cluster_pair};
 use crate::tables::delegation::TokenRow;
@@ -14,6 +14,11 @@ use crate::tables::secret::{self, SecretRow};
 
 /// LIMIT: access keys per user, in addition to the first.
 pub(super) const ACCESS_KEYS_MAX: usize = 10;
+
+/// Returns whether an access key has the form of the names that the OM generates.
+pub(super) fn is_generated_name(access_key: &[u8]) -> bool {
+    access_key.len() == 20 && access_key.starts_with(b"OZ")
+}
 
 fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
@@ -56,6 +61,7 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecr
 /// Sets a user's secret, replacing any existing one. The key keeps its expiry.
 pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<Op, CoreError> {
     let expires_ms = secret::get(tx.view, user)?.map_or(0, |row| row.expires_ms);
+    revoked_secret::keep(tx, user, &[user.to_owned()])?;
     put(tx, user, user, secret_key, expires_ms)
 }
 
@@ -91,8 +97,21 @@ pub(crate) fn create_access_key(
 }
 
 /// Revokes one of a user's access keys with its tokens. If `access_key` is empty, revokes all of them, and also the
-/// tokens of unknown origin.
+/// tokens of unknown origin. That includes her keys in tenants, because any of her own can read those.
 pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op, CoreError> {
+    let names = if access_key.is_empty() { user_state::names_of(tx.view, user)? } else { vec![user.to_owned()] };
+    let mut has_revoked = false;
+    for name in &names {
+        has_revoked |= revoke_own(tx, name, access_key)?;
+    }
+    if !has_revoked {
+        return Err(if access_key.is_empty() { secret_not_found(user) } else { key_not_found(user, access_key) }.into());
+    }
+    Ok(empty_response())
+}
+
+/// Like [`revoke`], under one name of a user. Returns whether there was such a key.
+fn revoke_own(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<bool, CoreError> {
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     let (mut revoked, remaining): (Vec<_>, Vec<_>) =
         std::mem::take(&mut row.access_keys).into_iter().partition(|key| access_key.is_empty() || key == access_key);
@@ -100,8 +119,9 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
         revoked.push(user.to_owned());
     }
     if revoked.is_empty() {
-        return Err(if access_key.is_empty() { secret_not_found(user) } else { key_not_found(user, access_key) }.into());
+        return Ok(false);
     }
+    revoked_secret::keep(tx, user, &revoked)?;
     remove(tx, &revoked);
     let ends = |_: &[u8], token: &TokenRow| {
         token.origin.as_ref().map_or(access_key.is_empty(), |it| revoked.contains(&it.access_key))
@@ -109,7 +129,7 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
     delegation::cancel_tokens(tx, user, ends, |_| false)?;
     row.access_keys = remaining;
     policy::put_identity(tx, IdentityKind::User, user, &row);
-    Ok(empty_response())
+    Ok(true)
 }
 
 /// Deletes the secrets of the given access keys.

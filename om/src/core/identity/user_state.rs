@@ -1,7 +1,8 @@
 //! Suspends, resumes and deletes users.
 //!
 //! A suspension removes nothing. The OM checks it whenever it verifies or looks up a credential, and for every call
-//! that is made for a user, so no gateway needs to know of it.
+//! that is made for a user, so no gateway needs to know of it. Its number, which `revocation` records, then keeps her
+//! earlier sessions, tokens and restores ended.
 
 use std::ops::Bound;
 
@@ -16,12 +17,13 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::migrate::records_deleted_names;
 use crate::tables::decode;
 use crate::tables::identity::{self, DELETED, IdentityKind, IdentityRow, SUSPENDED};
+use crate::tables::revocation::{self, RevocationRow};
 use crate::tables::volume::{self, VolumeRow};
 
 /// A change to a user, and to every `TENANT$USER` of that name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UserChange {
-    /// Refuses all of the user's credentials and logins.
+    /// Refuses all of the user's credentials and logins, and ends all but her access keys for good.
     Suspend,
     /// Ends a suspension. Without one, confirms that a name stands for the same person as its other holders.
     Resume,
@@ -39,15 +41,24 @@ pub(crate) fn suspended_until_ms(view: &dyn Read, user: &str, row: &IdentityRow)
     Ok(row.suspended_until_ms.max(inherited))
 }
 
-/// Returns the error for a call or a credential of a suspended user.
-pub(crate) fn suspended(user: &str) -> Error {
-    Error::new(ErrorCode::PermissionDenied, format!("user `{user}` is suspended"))
+/// Returns the record of a user's latest suspension or deletion, including an inherited one. It is empty without any.
+pub(crate) fn last_suspension(view: &dyn Read, user: &str) -> ozone_kvstore::Result<RevocationRow> {
+    let own = revocation::suspension(view, user)?.unwrap_or_default();
+    let Some((_, name)) = user.split_once('$') else { return Ok(own) };
+    let is_member = identity::get(view, IdentityKind::User, user)?.role != 0;
+    Ok(revocation::suspension(view, name)?.filter(|it| is_member && it.sequence > own.sequence).unwrap_or(own))
+}
+
+/// Returns the error for a call or a credential of a user who is suspended until `until_ms`.
+pub(crate) fn suspended(user: &str, until_ms: u64) -> Error {
+    let state = if until_ms == DELETED { "was deleted" } else { "is suspended" };
+    Error::new(ErrorCode::PermissionDenied, format!("user `{user}` {state}"))
 }
 
 /// Fails with `PermissionDenied` if a user is suspended.
 pub(crate) fn require_active(view: &dyn Read, user: &str, now_ms: u64) -> Result<(), CoreError> {
     let until_ms = suspended_until_ms(view, user, &identity::get(view, IdentityKind::User, user)?)?;
-    if now_ms < until_ms { Err(suspended(user).into()) } else { Ok(()) }
+    if now_ms < until_ms { Err(suspended(user, until_ms).into()) } else { Ok(()) }
 }
 
 /// Fails unless the caller could still authenticate, without the key `expiring`.
@@ -58,7 +69,7 @@ pub(crate) fn require_caller_keeps_access(tx: &Tx<'_>, expiring: &str) -> Result
     let caller = &tx.caller.user;
     let now_ms = tx.stamp.now_ms;
     require_active(tx.view, caller, now_ms)?;
-    origin::require_current(tx.view, Some(&tx.caller.key), ErrorCode::PermissionDenied, "the connection")?;
+    origin::require_current(tx.view, caller, &tx.caller.key, ErrorCode::PermissionDenied, "the connection")?;
     let keys = user::describe(tx.view, caller.clone(), now_ms)?.access_keys;
     if tx.caller.uses_access_key && !keys.iter().any(|key| key.expires_ms == 0 && key.access_key != expiring) {
         let text = match expiring {

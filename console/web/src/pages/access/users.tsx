@@ -90,8 +90,8 @@ function toggleSuspension({ name, isSuspended }: User) {
   confirm({
     title: `${isSuspended ? "Resume" : "Suspend"} ${name}?`,
     body: isSuspended
-      ? "The user's keys, sessions and tokens work again, unless they have expired."
-      : "All of the user's keys, sessions, tokens, share links and logins stop working, also in tenants. Nothing is deleted.",
+      ? "The user's keys and new logins work again. Earlier sessions, tokens and share links stay ended."
+      : "The user's keys and logins stop working, also in tenants. Sessions, tokens and share links end for good.",
     submit: isSuspended ? "Resume user" : "Suspend user",
     danger: !isSuspended,
     onSubmit: () => api.patch("/user", { query: { name }, body: { isSuspended: !isSuspended } }),
