@@ -9,6 +9,8 @@
 //!
 //! Tokens and the cookie are secrets, so other hosts get and use them only over HTTPS.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, HeaderValue, header};
@@ -59,7 +61,8 @@ impl Login<'_> {
             self.target.operation == "GETDELEGATIONTOKEN"
                 && (caller.method != AuthMethod::Simple || self.gateway.config.always_issue_tokens)
         };
-        let outcome = self.verify(claimed, response).await.and_then(|caller| match caller {
+        let mut access_key = None;
+        let outcome = self.verify(claimed, response, &mut access_key).await.and_then(|caller| match caller {
             Some(caller) if gets_token(&caller) && !self.origin.is_private => Err(self.plain_refusal()),
             // A browser adds its address, cookies and tickets to the requests of any web page.
             Some(caller) if caller.method != AuthMethod::Token => {
@@ -77,7 +80,7 @@ impl Login<'_> {
                 Err(refusal("authentication is required: use Kerberos (`curl --negotiate -u :`) or a delegation token"))
             }
             Err(error) => {
-                auth::audit_refusal(self.origin, claimed.unwrap_or_default(), &error);
+                auth::audit_refusal_with_key(self.origin, claimed.unwrap_or_default(), access_key.as_deref(), &error);
                 Err(error)
             }
         }
@@ -85,13 +88,19 @@ impl Login<'_> {
 
     /// Applies the parameter `doas` to an authenticated client.
     pub async fn act_as(&self, caller: Caller) -> HdfsResult<Caller> {
-        let real_user = caller.user.clone();
+        let (real_user, access_key) = (caller.user.clone(), caller.access_key.clone());
         let outcome = caller.act_as(self.gateway, self.parameter("doas").unwrap_or_default()).await;
-        outcome.inspect_err(|error| auth::audit_refusal(self.origin, &real_user, error))
+        outcome.inspect_err(|error| auth::audit_refusal_with_key(self.origin, &real_user, access_key.as_deref(), error))
     }
 
-    /// Returns `None` if the client should be asked for a Kerberos ticket.
-    async fn verify(&self, claimed: Option<&str>, response: &mut LoginResponse) -> HdfsResult<Option<Caller>> {
+    /// Returns `None` if the client should be asked for a Kerberos ticket. Sets `access_key` to the key from which
+    /// a token comes, even if its password is wrong.
+    async fn verify(
+        &self,
+        claimed: Option<&str>,
+        response: &mut LoginResponse,
+        access_key: &mut Option<Arc<str>>,
+    ) -> HdfsResult<Option<Caller>> {
         let Self { gateway, origin, .. } = *self;
         if self.parameter("delegation").or(self.parameter("token")).is_some() && !origin.is_private {
             return Err(self.plain_refusal());
@@ -99,6 +108,7 @@ impl Login<'_> {
         if let Some(text) = self.parameter("delegation") {
             let presented = Token::from_url_string(text)?;
             let valid = auth::lookup_token(gateway, presented.identifier).await?;
+            access_key.clone_from(&valid.access_key);
             let client = Client { address: Some(origin.address), connection: Some(self.connection) };
             valid.verify(gateway, client, |password| verify_secret(password, &presented.password)).await?;
             return Ok(Some(valid.caller(origin)));

@@ -104,6 +104,20 @@ def test_the_console_and_the_command_line_have_a_record_for_each_key(testbed):
     assert_records(testbed, session, {"op": "DELETE_KEYS", "protocol": "native", "user": "ann"}, expected)
 
 
+def test_the_refusal_of_a_token_over_webhdfs_names_its_key(testbed):
+    keys = second_key(testbed, "tom")
+    shell = testbed.shell(keys)
+    printed = shell.attempt("sh", "token", "print", "--json", "-t", str(shell.hdfs().token))
+    text = json.loads(printed.stdout)["urlString"]
+    # The password follows the identifier, and a byte with its length precedes each.
+    forged = bytearray(base64.urlsafe_b64decode(text + "=="))
+    forged[forged[0] + 2] ^= 1
+    for query in (base64.urlsafe_b64encode(forged).decode().rstrip("="), f"{text}&doas=ann"):
+        target = f"/webhdfs/v1/?op=GETHOMEDIRECTORY&delegation={query}"
+        assert send(testbed.cluster.environment["OZONE_WEBHDFS_ENDPOINT"], "GET", target)[0].status == 403
+    assert_records(testbed, keys, {"protocol": "webhdfs", "decision": "deny"}, [("-", "UNAUTHENTICATED", "-")] * 2)
+
+
 def test_a_refusal_names_the_unknown_key(testbed):
     keys = s3.key_pair("DELETEDKEY", "secret")
     with pytest.raises(ClientError, match="InvalidAccessKeyId"):
