@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metrics::gauge;
-use ozone_common::telemetry::RateLimit;
+use ozone_common::telemetry::{Outcome, RateLimit, Record, audit};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::timeline::Mark;
 use ozone_proto::consensus::v1::LogMark;
@@ -264,6 +264,8 @@ impl<L: Log> Shared<L> {
         let next_sequence = sequence.saturating_add(SKIPPED_SEQUENCES);
         self.log.propose_internal(Command::AcceptRollback { lost, next_sequence }).await?;
         tracing::warn!(%lost, "the OM continues with its older state");
+        let (op, outcome) = ("LOSE_CHANGES", Outcome::AllowedBy("restore-or-rollback"));
+        audit(&Record { role: "om", who: "", op, resource: &"/", outcome, request_id: "" });
         self.compare(exchange).await
     }
 
