@@ -59,7 +59,7 @@ enum Command {
         #[arg(short, long, conflicts_with = "json")]
         export: bool,
     },
-    /// Revoke a user's S3 secret and all of their additional access keys
+    /// Revoke a user's S3 secret and all of their additional access keys, also in tenants
     ///
     /// The gateways then reject requests that are signed with these credentials.
     #[command(visible_alias = "revokeSecret")]

@@ -194,6 +194,19 @@ mod tests {
     }
 
     #[test]
+    fn revoking_all_keys_of_a_user_covers_her_tenants() {
+        let mut fixture = CoreFixture::new(1);
+        fixture.run(create("root")).unwrap();
+        fixture.run(Command::SetSecret { user: "bob".into(), secret_key: "own".into() }).unwrap();
+        let [bob, eve] = ["bob", "eve"].map(|user| change_user(&mut fixture, "root", user, TenantChange::Assign));
+        fixture.run(Command::RevokeSecret { user: "bob".into(), access_key: String::new() }).unwrap();
+        for (user, before, is_kept) in [("bob", bob, false), ("eve", eve, true)] {
+            let after = change_user(&mut fixture, "root", user, TenantChange::Secret);
+            assert_eq!(after.unwrap().secret_key == before.unwrap().secret_key, is_kept, "{user}");
+        }
+    }
+
+    #[test]
     fn only_tenant_admins_assign_users() {
         use TenantChange::{Assign, Revoke, Role, Secret, SetSecret};
         let mut fixture = CoreFixture::new(1);
