@@ -20,7 +20,7 @@ pub(super) const FINDINGS_MAX: usize = 10;
 /// The first layout version of an SCM that stores settings.
 const STORED_SETTINGS_LAYOUT: u32 = 2;
 /// The changes that concern what programs request, which no row shows.
-const UNRECORDED_USES: [&str; 5] = [
+const UNRECORDED_USES: [&str; 8] = [
     "STS refuses a role that names no policy, unless the request has a session policy. Change such a role to \
      `role/any`, or create a policy of its name, which then limits the session.",
     "ListBuckets also shows other users' shared and public buckets. Check the jobs that copy or delete every listed \
@@ -29,13 +29,17 @@ const UNRECORDED_USES: [&str; 5] = [
      programs the HTTPS address and the cluster's CA.",
     "A delegation token or a running restore ends with the access key that requested it. Let a key's jobs finish \
      before you rotate it.",
+    "A Kerberos client on another host needs `hadoop.rpc.protection=privacy` to get or renew a delegation token.",
+    "A suspension ends a user's sessions, tokens and presigned URLs for good, and `ozone s3 revokesecret` also revokes \
+     her keys in tenants. Check the scripts that use either to pause a user or to rotate a key.",
+    "A revoked secret cannot be declared again. Give the root variables and `cluster.apply` a new one instead.",
     "Once you finalize, the name of a deleted user, group or tenant's user is refused until an admin resumes it. Add \
      that to the scripts that create one again.",
 ];
 /// The changes that concern an LDAP directory's entries.
 const DIRECTORY_USES: [&str; 2] = [
-    "An expired password, an idle account and a lock in OpenLDAP end a user's keys, and dynamic groups count. Set \
-     `om.ldap.default_policy`, and run `ozone ldap test` for the users who have keys.",
+    "An expired password, an idle account and a lock end a user's keys, a renamed entry is refused, and dynamic groups \
+     count. Set `om.ldap.default_policy` before OpenLDAP 2.7, and run `ozone ldap test` for the users who have keys.",
     "Run `ozone s3 user delete` for the users who have keys but no entry in the directory. Otherwise the first entry \
      with such a name gets the keys and files.",
 ];
