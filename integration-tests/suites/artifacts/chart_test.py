@@ -102,6 +102,8 @@ def https_and_secrets(release: Release) -> None:
     for name, container in release.kubelet.containers.items():
         found = container.exec(["grep", "-Rls", secret, "/run/secrets", "/var/lib/ozone/certificates"])
         assert bool(found.stdout) == ("manager" in name), name
+    for name, pod in release.pods().items():
+        assert ('"secretName": "ozone"' in json.dumps(pod["spec"])) == ("manager" in name), name
 
 
 def evictions(release: Release) -> None:

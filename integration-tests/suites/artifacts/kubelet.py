@@ -106,6 +106,10 @@ class Kubelet:
             assert volume["secret"].get("optional") or paths.keys() <= data.keys(), volume
             files = {paths[key]: base64.b64decode(value) for key, value in data.items() if key in paths}
             mode = volume["secret"]["defaultMode"]
+        elif "projected" in volume:
+            names = [source["secret"]["name"] for source in volume["projected"]["sources"]]
+            items = [item for name in names for item in self._api.call("GET", f"{CORE}/secrets/{name}")["data"].items()]
+            files, mode = {key: base64.b64decode(value) for key, value in items}, volume["projected"]["defaultMode"]
         elif "configMap" in volume:
             data = self._api.call("GET", f"{CORE}/configmaps/{volume['configMap']['name']}")["data"]
             files, mode = {name: value.encode() for name, value in data.items()}, volume["configMap"]["defaultMode"]
@@ -145,11 +149,12 @@ class Kubelet:
         group = pod["spec"]["securityContext"]["fsGroup"]
         volumes = {volume["name"]: self._volume(volume, group) for volume in pod["spec"]["volumes"]}
         for init in pod["spec"].get("initContainers", []):
-            container = Container(image, self._spec(pod, init, volumes))
+            container = self.containers[name] = Container(image, self._spec(pod, init, volumes))
             try:
                 container.start()
                 assert container.process and container.process.wait(300) == 0, f"{init['name']} of {name} failed"
             finally:
+                del self.containers[name]
                 container.stop(0)
         container = self.containers[name] = Container(image, self._spec(pod, definition, volumes))
         if pod["spec"]["restartPolicy"] == "Never":

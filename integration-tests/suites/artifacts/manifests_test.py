@@ -68,6 +68,24 @@ def test_pods_mount_only_the_secrets_of_their_roles():
     }
 
 
+def test_only_managers_refer_to_the_secret_and_the_others_to_their_own_join_secret():
+    """A node can read every key of a Secret that any volume of its pods names."""
+
+    def secrets(pod: Any) -> set[str]:
+        sources = [source for volume in pod["volumes"] for source in volume.get("projected", {}).get("sources", [])]
+        whole = {volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
+        return whole | {source["secret"]["name"] for source in sources}
+
+    datanode, gateway = "a-ozone-datanode-join", "a-ozone-gateway-join"
+    found = {component: secrets(pod) for component, pod in pods({}).items()}
+    assert found == {"manager": {"ozone", datanode, gateway}, "datanode": {datanode}, "gateway": {gateway}}
+    made = {secret["metadata"]["name"]: secret["data"] for secret in render("Secret", {})}
+    assert made.keys() == {datanode, gateway} and made[datanode]["datanode"] != made[gateway]["host"]
+    for component in ("datanode", "gateway"):
+        assert "join" not in [mount["name"] for mount in pods({})[component]["containers"][0]["volumeMounts"]]
+    assert not render("Secret", {"mode": "single"})
+
+
 def test_single_sign_on_uses_the_s3_service_if_the_pod_has_no_gateway():
     def endpoints(values: Any) -> dict[str, str]:
         variables = [(name, entry) for name, pod in pods(values).items() for entry in pod["containers"][0]["env"]]

@@ -44,8 +44,8 @@ class Release:
         environment = {"KUBECONFIG": str(self.api.kubeconfig), "HOME": str(self.directory)}
         return attempt(command, stdin=json.dumps(values), base=environment)
 
-    def upgrade(self, values: Any) -> None:
-        output(self.helm("upgrade", "--install", "ozone", CHART, values=values))
+    def upgrade(self, values: Any, chart: Path = CHART) -> None:
+        output(self.helm("upgrade", "--install", "ozone", chart, values=values))
 
     def refuses(self, values: Any, reason: str) -> None:
         assert_failed(self.helm("upgrade", "--install", "ozone", CHART, values=values), reason)

@@ -11,12 +11,11 @@ from harness.objects import Objects
 from harness.program import run
 from suites.artifacts.container import Image
 from suites.artifacts.release import HA, REQUIRED, Release, Service, running_release
-from suites.upgrade.release import VERSION
+from suites.upgrade.release import COMMIT, VERSION
 
 pytestmark = pytest.mark.soak
 
 HOOK = "ozone-upgrade-check"
-PREVIOUS = {"image": REQUIRED["image"] | {"tag": VERSION}}
 
 
 @pytest.fixture
@@ -26,6 +25,15 @@ def release(kubernetes, dist, previous_package, network, directory):
     with running_release(Image(directory, dist), directory) as started:
         started.kubelet.tagged[VERSION] = Image(previous.parent, previous)
         yield started
+
+
+def install_previous(release: Release, values) -> None:
+    """Installs or goes back to the previous release, with its own chart."""
+    (chart := release.directory / "previous/chart").mkdir(exist_ok=True)
+    run(["git", "archive", "--output", chart.with_suffix(".tar"), f"{COMMIT}:packaging/helm/ozone"], cwd=ROOT)
+    run(["tar", "-xf", chart.with_suffix(".tar"), "-C", chart])
+    release.upgrade(values, chart)
+    release.wait_for_rollout()
 
 
 def versions(release: Release) -> set[str]:
@@ -53,8 +61,7 @@ def assert_upgraded(release: Release, values) -> None:
 @pytest.mark.parametrize("values", [REQUIRED, HA], ids=["single", "ha"])
 def test_removed_setting_keeps_the_previous_image_serving(release, values):
     removed = {"settings": '[s3]\nsecret_life = "10s"\n'}
-    release.upgrade(values | removed | PREVIOUS)
-    release.wait_for_rollout()
+    install_previous(release, values | removed)
     objects = Objects.create(Service(release))
     assert_held(release, values | removed, "`secret_life` was renamed")
     objects.check()
@@ -64,8 +71,8 @@ def test_removed_setting_keeps_the_previous_image_serving(release, values):
     release.refuses(values | removed, HOOK)
     assert not any("persistentVolumeClaim" in volume for volume in release.pods()[HOOK]["spec"]["volumes"])
     if values is REQUIRED:
-        release.upgrade(values | PREVIOUS)
-        release.wait_for_rollout()
+        release.refuses(values | {"image": values["image"] | {"tag": VERSION}}, HOOK)
+        install_previous(release, values)
         assert versions(release) == {VERSION}
         objects.check()
 
@@ -90,8 +97,7 @@ def fill_volume(release: Release) -> None:
 
 def test_cluster_serves_until_it_is_finalized_and_has_accepted_the_changes_of_access(release):
     fill_volume(release)
-    release.upgrade(REQUIRED | PREVIOUS)
-    release.wait_for_rollout()
+    install_previous(release, REQUIRED)
 
     assert_held(release, REQUIRED, "ozone admin upgrade finalize")
     release.exec("ozone-single-0", "ozone admin upgrade finalize --yes")

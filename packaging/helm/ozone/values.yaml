@@ -14,7 +14,7 @@ image:
 
 # Required. An existing Secret with the keys `root-access-key` and `root-secret-key`, and in mode `ha` also
 # `bootstrap-secret`. Managers mount all its keys read-only in /run/secrets/ozone. Gateways mount a further key only if
-# `settings` or `extraEnv` contains its whole path. Of other pods, only the init container reads `bootstrap-secret`.
+# `settings` or `extraEnv` contains its whole path.
 secretName: ""
 
 # The text of /etc/ozone/ozone.toml. The chart sets hosts, roles and directories in variables, which override the file.

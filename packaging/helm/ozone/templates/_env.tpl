@@ -16,11 +16,8 @@ component, its roles and the names of its disks.
 - name: OZONE__CLUSTER__ROLES
   value: {{ join "," $roles }}
 - {name: OZONE__CLUSTER__DATA, value: /var/lib/ozone}
-{{- $previous := include "ozone.isPreviousImage" $ }}
-{{- if not $previous }}
 - name: OZONE__CLUSTER__HTTPS_NAMES
   value: {{ include "ozone.httpsNames" $ | quote }}
-{{- end }}
 {{- if $disks }}
 - name: OZONE__DATANODE__VOLUMES
   value: {{ range $index, $disk := $disks }}{{ if $index }},{{ end }}/mnt/{{ $disk }}/ozone{{ end }}
@@ -28,6 +25,9 @@ component, its roles and the names of its disks.
 {{- if $manager }}
 - {name: OZONE_ROOT_ACCESS_KEY_FILE, value: /run/secrets/ozone/root-access-key}
 - {name: OZONE_ROOT_SECRET_KEY_FILE, value: /run/secrets/ozone/root-secret-key}
+{{- if include "ozone.joinScopes" $ }}
+- {name: OZONE__SCM__JOIN_SECRETS, value: /run/secrets/join}
+{{- end }}
 {{- with $.Values.serviceMonitor.tokenKey }}
 - {name: OZONE__OM__METRICS_TOKEN_FILE, value: {{ printf "/run/secrets/ozone/%s" . | quote }}}
 {{- end }}
@@ -42,8 +42,7 @@ component, its roles and the names of its disks.
 {{- $usesService := not (or $.Values.tlsSecretName (contains "sts_endpoint" (lower $configured))) }}
 {{- if and $manager (not $gateway) $oidc $usesService }}
 - name: OZONE__CONSOLE__STS_ENDPOINT
-  {{- $url := ternary "https://%s:9879" "http://%s:9878" (not $previous) }}
-  value: {{ printf $url (include "ozone.domain" (list $ "s3")) }}
+  value: https://{{ include "ozone.domain" (list $ "s3") }}:9879
 {{- end }}
 {{- if $gateway }}
 # A stopping gateway serves new requests until every node has removed it from the Services.

@@ -23,11 +23,6 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) | quote }}
 {{- end -}}
 
-{{/* Not empty for the image of a downgrade to 0.3.0, which lacks `cluster.https_names` and `--set-up-only`. */}}
-{{- define "ozone.isPreviousImage" -}}
-{{- if regexMatch "^0\\.3\\.0(@|$)" (toString .Values.image.tag) }}true{{ end -}}
-{{- end -}}
-
 {{/* The value of `cluster.https_names`: each name by which pods reach the gateways' Services, and the user's. */}}
 {{- define "ozone.httpsNames" -}}
 {{- $names := .Values.httpsNames -}}
@@ -47,6 +42,14 @@ single: [scm, om, datanode, s3g, httpfs, console]
 manager: [scm, om, console]
 datanode: [datanode]
 gateway: [s3g, httpfs]
+{{- end -}}
+{{- end -}}
+
+{{/* The components that join with a secret, each with the name of its file in `scm.join_secrets`. */}}
+{{- define "ozone.joinScopes" -}}
+{{- if eq .Values.mode "ha" -}}
+datanode: datanode
+gateway: host
 {{- end -}}
 {{- end -}}
 
@@ -94,7 +97,6 @@ component. Datanodes need no file that a setting names, and no other pod gets th
 {{- range $.Values.extraVolumeMounts -}}
 {{- if and (eq .name "secrets") .subPath -}}{{- $keys = append $keys .subPath -}}{{- end -}}
 {{- end -}}
-{{- if include "ozone.isPreviousImage" $ -}}{{- $keys = append $keys "bootstrap-secret" -}}{{- end -}}
 {{- $keys | uniq | toJson -}}
 {{- end -}}
 

@@ -5,7 +5,7 @@
 {{- end -}}
 {{- $_ := required "set secretName to an existing Secret; values.yaml lists its keys" .Values.secretName -}}
 {{- if .Values.joinWithToken -}}
-  {{- fail "remove joinWithToken, which an init container replaces; pass a token as OZONE_JOIN_TOKEN in extraEnv" -}}
+  {{- fail "remove joinWithToken: datanodes and gateways now always join without the bootstrap secret" -}}
 {{- end -}}
 {{- if and .Values.backup.target .Values.backup.claimName -}}
   {{- fail "set only one of backup.target and backup.claimName" -}}

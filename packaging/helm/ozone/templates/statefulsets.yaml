@@ -1,11 +1,11 @@
 {{- $ports := include "ozone.statusPorts" . | fromYaml }}
+{{- $joinScopes := include "ozone.joinScopes" . | fromYaml }}
 {{- range $component, $roles := include "ozone.components" . | fromYaml }}
 {{- $values := get $.Values $component }}
 {{- $name := printf "%s-%s" (include "ozone.name" $) $component }}
 {{- $manager := has "om" $roles }}
 {{- $gateway := has "s3g" $roles }}
 {{- $paused := ternary $.Values.pausedManagers list $manager }}
-{{- $hasSecret := or $manager (not (empty (include "ozone.isPreviousImage" $))) }}
 {{- $disks := list }}
 {{- range until (int (default dict $values.disks).count) }}
 {{- $disks = append $disks (printf "disk%d" (add1 .)) }}
@@ -62,13 +62,13 @@ spec:
         # `Always` would open the private keys to the group at each start, and the roles would refuse them.
         fsGroupChangePolicy: OnRootMismatch
         {{- with $.Values.podSecurityContext }}{{ toYaml . | nindent 8 }}{{ end }}
-      {{- if not $hasSecret }}
-      # The bootstrap secret gives full control of the cluster, so no container that serves clients or data mounts it.
+      {{- if not $manager }}
+      # The server does not mount the join secret, so that a fault in it does not outlast a revocation.
       initContainers:
         - name: certificates
           image: {{ include "ozone.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
-          command: [ozone, server, --set-up-only, --bootstrap-secret-file=/run/secrets/bootstrap/bootstrap-secret]
+          command: [ozone, server, --set-up-only, --join-secret-file=/run/secrets/join/{{ get $joinScopes $component }}]
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -85,7 +85,7 @@ spec:
             {{- end }}
             - {name: settings, mountPath: /etc/ozone/ozone.toml, subPath: ozone.toml, readOnly: true}
             - {name: secrets, mountPath: /run/secrets/ozone, readOnly: true}
-            - {name: bootstrap, mountPath: /run/secrets/bootstrap, readOnly: true}
+            - {name: join, mountPath: /run/secrets/join, readOnly: true}
             {{- with $.Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       {{- end }}
       containers:
@@ -94,7 +94,7 @@ spec:
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           {{- $bootstrap := "--bootstrap-secret-file=/run/secrets/ozone/bootstrap-secret" }}
           {{- $command := list "ozone" "server" }}
-          {{- if $hasSecret }}
+          {{- if $manager }}
           {{- $command = append $command (ternary "--standalone" $bootstrap (eq $component "single")) }}
           {{- end }}
           {{- if $paused }}
@@ -150,6 +150,9 @@ spec:
             - {name: settings, mountPath: /etc/ozone/apply.toml, subPath: apply.toml, readOnly: true}
             {{- end }}
             - {name: secrets, mountPath: /run/secrets/ozone, readOnly: true}
+            {{- if and $manager $joinScopes }}
+            - {name: join, mountPath: /run/secrets/join, readOnly: true}
+            {{- end }}
             {{- if and $gateway $.Values.tlsSecretName }}
             - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
             {{- end }}
@@ -178,12 +181,14 @@ spec:
               {{- end }}
             {{- end }}
           {{- end }}
-        {{- if not $hasSecret }}
-        - name: bootstrap
-          secret:
-            secretName: {{ quote $.Values.secretName }}
+        {{- if $joinScopes }}
+        - name: join
+          projected:
             defaultMode: 288
-            items: [{key: bootstrap-secret, path: bootstrap-secret}]
+            sources:
+              {{- range ternary (keys $joinScopes | sortAlpha) (list $component) $manager }}
+              - secret: {name: {{ include "ozone.name" $ }}-{{ . }}-join}
+              {{- end }}
         {{- end }}
         {{- if and $gateway $.Values.tlsSecretName }}
         - name: tls

@@ -79,8 +79,6 @@ spec:
           ozone config check --other-host --role {{ join "," . }} || refuse "Correct the values, and upgrade again."
           {{- end }}
           {{- if $checksCluster }}
-          # The image of a downgrade to 0.3.0 has no check of the cluster.
-          ozone admin upgrade check --help >/dev/null 2>&1 || exit 0
           {{- if .Values.acceptAccessChanges }}
           ozone admin upgrade check && exit 0
           ozone admin upgrade accept --yes "$@" || refuse "Follow the advice above. Give any --same-user in sameUsers."
