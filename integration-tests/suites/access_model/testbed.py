@@ -337,8 +337,8 @@ class Testbed:
                 self.om.call("ChangeUser", user=user.name, change="SUSPEND_USER")
             case "delete":
                 self.om.call("ChangeUser", user=user.name, change="DELETE_USER")
-        # A suspension or deletion also covers the same name in every tenant.
-        ended = [user, user.member] if user.member and how in ("suspend", "delete") else [user]
+        # A revocation of all keys, a suspension or a deletion also covers the same name in every tenant.
+        ended = [user, user.member] if user.member and how in ("revoke key", "suspend", "delete") else [user]
         for other in ended:
             # The token has come from the key.
             other.has_key, other.has_token = how == "cancel tokens", False
