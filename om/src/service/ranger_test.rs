@@ -358,6 +358,13 @@ async fn a_deny_of_writes_follows_a_file_into_the_trash() {
 }
 
 #[tokio::test]
+async fn a_directory_leaves_the_trash_only_with_the_denies_of_writes_in_it() {
+    let bound = Bound::new("hdfs", &[allow("bob", RWX, "/"), deny("bob", "write", "/data/secret/pay")]).await;
+    let trashed = bound.trash("bob", "data/secret").await;
+    bound.lake.expect("bob", [(rename(&trashed, "data/other"), false), (rename(&trashed, "data/secret"), true)]).await;
+}
+
+#[tokio::test]
 async fn a_suffix_in_the_trash_takes_no_file_from_under_a_deny() {
     let bound = Bound::new("hdfs", &[allow("bob", RWX, "/"), deny("bob", "read", "/data/*/pay")]).await;
     let (lake, trashed) = (&bound.lake, ".Trash/bob/Current/data/secret");

@@ -230,6 +230,8 @@ async fn a_deny_of_writes_follows_a_file_into_the_trash() {
             (put(&his("secret/pay")), false),
             (put(&his("secret/new")), false),
             (rename(&his("b"), &his("secret/new")), false),
+            (put("data/secret2/new"), true),
+            (rename("data/secret2/new", &his("secret/new")), false),
             (put("data/planted/new"), true),
             (rename("data/planted", &his("secret/planted")), false),
             (Op::RenameKey(om::RenameKey { replace: true, ..onto }), false),

@@ -18,10 +18,12 @@ use ozone_common::name::trash_home;
 use ozone_iam::{Original, TrashPath, may_contain_trash};
 
 use super::children;
-use super::path::{Directory, Entry, EntryLocation, Path, child_row_name, entry_path, innermost, resolve_directories};
+use super::path::{
+    Directory, Entry, EntryLocation, Path, child_row_name, entry_path, find, innermost, resolve_directories,
+};
 use crate::core::access::TREE_PATHS_MAX;
 use crate::core::command::{Address, Caller};
-use crate::core::snapshots::history::row_at;
+use crate::core::snapshots::history::{AsOf, row_at};
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
@@ -179,13 +181,7 @@ pub(crate) fn record(
         return Ok(None);
     }
     let (id, path) = (BucketId(bucket.id), entry_path(&to.ancestors, &to.name));
-    let parent = recorded_at(&entry_path(&to.ancestors, b""), to.ancestors.iter().map(|it| &it.row));
-    for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.deletion.is_some()) {
-        // A record that is not in force can come into force again, and would then pass for that of `source` too.
-        if parent.as_ref().is_none_or(|parent| parent.records.iter().all(|(at, _)| *at != index)) {
-            replace_record(tx, id, (&directory.name, &directory.row), None)?;
-        }
-    }
+    let parent = recorded_parent(tx, id, to)?;
     if !is_below_root(&path) {
         record_trashes(tx, id, source, &path)?;
         return Ok(None);
@@ -193,7 +189,58 @@ pub(crate) fn record(
     if parent.is_none() && keeps_level(source, &path) {
         return Ok(None);
     }
-    let (own, mut record) = own_record(source);
+    let (own, record) = own_record(source);
+    place(tx, id, (&own, record), (parent, to))
+}
+
+/// Like [`record`], for a new entry at `to` that is a copy of the row `name` at `as_of`, whose path was `from`. The
+/// entries of a new directory follow one by one.
+pub(crate) fn record_copy(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    (from, name, as_of): (&[u8], &[u8], AsOf),
+    to: &EntryLocation,
+) -> Result<Option<Box<DeletionRow>>, CoreError> {
+    if !is_recorded(tx, bucket) {
+        return Ok(None);
+    }
+    let (id, path) = (BucketId(bucket.id), entry_path(&to.ancestors, &to.name));
+    if !is_below_root(&path) {
+        return Ok(None);
+    }
+    let source = find(tx.view, bucket, from, as_of)?.filter(|source| source.location.name == name);
+    let (original, parent) = (source.as_ref().and_then(recorded_of), recorded_parent(tx, id, to)?);
+    if original.is_none() && (path.ends_with(b"/") || parent.is_none() && from == path) {
+        return Ok(None);
+    }
+    let own = Recorded { path: original.unwrap_or_else(|| from.to_vec()), records: Vec::new() };
+    let record = DeletionRow { path: Bytes::copy_from_slice(&own.path), ..DeletionRow::default() };
+    place(tx, id, (&own, record), (parent, to))
+}
+
+/// Returns what is recorded about the directory of `to`. Removes the other records on the way there, because they can
+/// come into force again, and would then pass for that of the new entry too.
+fn recorded_parent<'t>(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    to: &'t EntryLocation,
+) -> Result<Option<Recorded<'t>>, CoreError> {
+    let parent = recorded_at(&entry_path(&to.ancestors, b""), to.ancestors.iter().map(|it| &it.row));
+    for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.deletion.is_some()) {
+        if parent.as_ref().is_none_or(|parent| parent.records.iter().all(|(at, _)| *at != index)) {
+            replace_record(tx, bucket, (&directory.name, &directory.row), None)?;
+        }
+    }
+    Ok(parent)
+}
+
+/// Returns the record with which an entry keeps its original `own` at `to`, and marks the deleted directories there.
+fn place(
+    tx: &mut Tx<'_>,
+    id: BucketId,
+    (own, mut record): (&Recorded<'_>, DeletionRow),
+    (parent, to): (Option<Recorded<'_>>, &EntryLocation),
+) -> Result<Option<Box<DeletionRow>>, CoreError> {
     let Some(parent) = parent else { return Ok(Some(Box::new(record))) };
     let follows = own.path == [&parent.path[..], &entry_path(&[], &to.name)].concat();
     if follows && record.mark == 0 && parent.marked().is_none() && !parent.was_in_trash() {

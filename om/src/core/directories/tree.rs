@@ -155,18 +155,6 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
 
 /// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
 pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> {
-    rename_with(tx, rename, Record::New)
-}
-
-/// The [`KeyRow::deletion`] of a renamed entry.
-pub(crate) enum Record {
-    /// The record of this move, if it leads into a trash.
-    New,
-    /// The record that the entry had at its destination, to which a restore takes it back.
-    Restored(Option<Box<DeletionRow>>),
-}
-
-pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, record: Record) -> Result<Op, CoreError> {
     let Rename { address, from, to, replace, key_only, if_from, if_to, call_id } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -223,13 +211,8 @@ pub(crate) fn rename_with(tx: &mut Tx<'_>, rename: &Rename, record: Record) -> R
     tx.check_contents((address, &bucket, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
     let location = EntryLocation { name: target, ancestors };
-    let lacks_record = matches!(record, Record::New)
-        && !original::is_recorded(tx, &bucket)
-        && in_trash.is_some_and(|trash| trash.is_deleted_entry());
-    let deletion = match record {
-        Record::New => original::record(tx, &bucket, &source, &location)?,
-        Record::Restored(deletion) => deletion,
-    };
+    let lacks_record = !original::is_recorded(tx, &bucket) && in_trash.is_some_and(|trash| trash.is_deleted_entry());
+    let deletion = original::record(tx, &bucket, &source, &location)?;
     tx.move_entry(id, &source, location, Arrival { renamed_by: *call_id, deletion })?;
     if lacks_record {
         migrate::note_trash_link(tx, address)?;

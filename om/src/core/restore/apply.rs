@@ -16,7 +16,7 @@ use crate::core::CoreError;
 use crate::core::command::Rename;
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
-use crate::core::directories::tree;
+use crate::core::directories::{original, tree};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::tables::bucket::{BucketRow, Versioning};
@@ -160,7 +160,7 @@ impl<'a, 't> Applier<'a, 't> {
         }
         match &self.change.kind {
             Kind::Skip { cause, .. } => Err(skipped(cause)),
-            Kind::Move { before, deletion, .. } => self.move_back(before, deletion.clone()),
+            Kind::Move { before, .. } => self.move_back(before),
             Kind::Put { source, before: None } => self.create(source),
             Kind::Update { source, before } if self.change.path.is_empty() => self.update_root(&source.row, before),
             Kind::Update { source, before } if !self.restore.is_versioned() => self.update(source, before),
@@ -237,7 +237,7 @@ impl<'a, 't> Applier<'a, 't> {
         if !is_directory {
             return self.put_file(source, &location, None);
         }
-        let row = self.new_directory(&source.row);
+        let row = KeyRow { deletion: self.record_copy(source, &location)?, ..self.new_directory(&source.row) };
         self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
         match source.row.implicit {
             true => Ok(()),
@@ -245,11 +245,20 @@ impl<'a, 't> Applier<'a, 't> {
         }
     }
 
+    /// Returns the record with which a copy in a trash keeps the original path of `source`.
+    fn record_copy(&mut self, source: &Side, to: &EntryLocation) -> Result<Option<Box<DeletionRow>>, CoreError> {
+        let Change { index, path, .. } = self.change;
+        let top = self.restore.row.paths.get(*index).ok_or_else(changed)?;
+        let from = [&top.path[..], path.get(top.target().len()..).unwrap_or_default()].concat();
+        original::record_copy(self.tx, &self.bucket, (&from, &source.name, self.restore.snapshot()), to)
+    }
+
     fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
         let restore = self.restore;
         let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
         let data = self.tx.share_data(restore.bucket_id(), &stored)?;
         let row = restore.recreated(restore.with_owner(self.change.index, stored), data, self.tx.stamp.now_ms);
+        let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };
         let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
         let committed = self.tx.put_version(&self.bucket, location, old, row)?;
         self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)
@@ -311,7 +320,7 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.put_row(id, &location.name, &row)
     }
 
-    fn move_back(&mut self, before: &Side, deletion: Option<Box<DeletionRow>>) -> Result<(), CoreError> {
+    fn move_back(&mut self, before: &Side) -> Result<(), CoreError> {
         let (view, restore) = (self.tx.view, self.restore);
         let is_same =
             key::get(view, restore.bucket_id(), &before.name)?.is_some_and(|it| is_unchanged(&it, &before.row));
@@ -327,6 +336,6 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.caller = self.checks.rename(from.clone())?;
         self.vacant_location()?;
         let rename = Rename::unconditional(restore.address.clone(), KeyName::new(from)?, self.key()?, false);
-        tree::rename_with(self.tx, &rename, tree::Record::Restored(deletion)).map(drop)
+        tree::rename(self.tx, &rename).map(drop)
     }
 }

@@ -10,7 +10,6 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 use super::Restore;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
-use crate::tables::deletion::DeletionRow;
 use crate::tables::key::{KeyRow, MetaRow};
 
 /// A change of one path.
@@ -31,8 +30,6 @@ pub(super) enum Kind {
     Move {
         before: Side,
         from: Bytes,
-        /// What the source's row records about its move to the trash.
-        deletion: Option<Box<DeletionRow>>,
     },
     /// Creates a file or directory, or replaces a file.
     Put {
@@ -174,7 +171,6 @@ impl Restore {
             owner,
             acl,
             attributes,
-            deletion: source.deletion,
             ..data
         }
     }

@@ -26,6 +26,8 @@ mod model_test;
 mod restore_test;
 #[cfg(test)]
 pub(super) mod test_support;
+#[cfg(test)]
+mod trash_test;
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};

@@ -322,11 +322,11 @@ impl<'a> Walk<'a> {
             }
         };
         let kind = match stage {
-            Stage::Move => frame.origin.as_ref().zip(before.as_ref()).map(|((from, _), before)| Kind::Move {
-                before: before.clone(),
-                from: from.clone().into(),
-                deletion: source.as_ref().and_then(|it| it.row.deletion.clone()),
-            }),
+            Stage::Move => frame
+                .origin
+                .as_ref()
+                .zip(before.as_ref())
+                .map(|((from, _), before)| Kind::Move { before: before.clone(), from: from.clone().into() }),
             Stage::Clear => {
                 return Ok(file(before).filter(|_| directory(source).is_some()).map(|it| (delete(it), false)));
             }

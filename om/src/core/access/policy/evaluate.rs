@@ -515,12 +515,8 @@ impl<'a> Evaluator<'a> {
         if action != Action::PutObject || self.find(&bucket.row, path)?.is_some_and(|row| !row.is_directory()) {
             return Ok(Some(original));
         }
-        // Hadoop's clients add a time to a name that is in use.
-        let without_digits = |path: &[u8]| {
-            Vec::from_iter(path.strip_suffix(b"/").unwrap_or(path).iter().copied().filter(|it| !it.is_ascii_digit()))
-        };
         let is_delete = match self.needs.rename() {
-            Some((from, to)) => original_of(to)?.is_none_or(|it| without_digits(&it.path) == without_digits(from)),
+            Some((from, to)) => original_of(to)?.is_none_or(|it| is_same_but_for_times(from, &it.path)),
             None => false,
         };
         Ok((original.alternatives.is_none() && !path.ends_with(b"/") && !is_delete).then_some(original))
@@ -570,6 +566,15 @@ impl<'a> Evaluator<'a> {
         };
         original.map_or(verdict, |original| verdict.min(rules.decide_original(action, subject, original, &context)))
     }
+}
+
+/// Returns whether `other` is `path`, apart from the times that Hadoop's clients add to names that are in use.
+fn is_same_but_for_times(path: &[u8], other: &[u8]) -> bool {
+    const TIME_DIGITS: usize = 13;
+    let [names, others] = [path, other].map(|it| it.strip_suffix(b"/").unwrap_or(it).split(|byte| *byte == b'/'));
+    let is_times = |rest: &[u8]| rest.len().is_multiple_of(TIME_DIGITS) && rest.iter().all(u8::is_ascii_digit);
+    names.clone().count() == others.clone().count()
+        && names.zip(others).all(|(name, other)| other.strip_prefix(name).is_some_and(is_times))
 }
 
 /// Returns the S3 key of an entry at `path` whose row is `row`. In a filesystem bucket, exactly the keys of directories

@@ -264,7 +264,8 @@ impl<'a> Ranger<'a> {
 
     /// Returns false only if the caller is denied `access` to no entry that is, or can ever be, below `directory`.
     pub fn may_deny_below(&self, directory: &[u8], access: Access) -> bool {
-        let (main, others) = self.regions(directory, access);
+        // A deny of writes follows a file into a trash, although no allow does.
+        let (main, others) = self.regions(directory, if is_write(access) { Access::Read } else { access });
         let may_deny = |path: &Vec<u8>| self.with_request(path, "", access, |it| self.engine.may_deny_below(it));
         may_deny(&main) || others.iter().any(may_deny)
     }
