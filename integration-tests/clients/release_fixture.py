@@ -377,6 +377,9 @@ def assert_contains(actual: Any, expected: Any, path: str) -> None:
             assert_contains(one, other, f"{path} > {index}")
     elif path.endswith("posix/shared > FileStatus > childrenNum"):
         assert actual == 1, f"{path}: {actual!r}, where the release reported an unknown count"
+    elif path == "inventory > roots" and actual != expected:
+        https_root, end, stored = actual.partition("-----END CERTIFICATE-----\n")
+        assert https_root and end and stored == expected, f"{path}: {actual!r} is not an HTTPS root and {expected!r}"
     else:
         assert actual == expected, f"{path}: {actual!r} instead of {expected!r}"
 
