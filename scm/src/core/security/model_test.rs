@@ -295,15 +295,15 @@ fn older_tables_follow_a_newer_seed_and_keep_their_data_keys() {
 }
 
 #[test]
-fn restored_tables_trust_the_roots_of_the_seed() {
+fn restored_tables_trust_the_roots_of_the_seed_and_no_join_token() {
     let replaced = Root { stage: Stage::Replaced.into(), private_key: String::new(), is_untracked: true, ..root(0) };
-    for (roots, tokens) in [(vec![root(0)], 1), (vec![replaced, root(1)], 1), (vec![root(1)], 0)] {
+    for roots in [vec![root(0)], vec![replaced, root(1)], vec![root(1)]] {
         let fixture = Fixture::new();
         fixture.create_token(1, 1).unwrap();
         fixture.mark_restored();
         fixture.run(SecurityChange::Import(Seed { roots: roots.clone(), ..Seed::default() })).unwrap();
         let found = fixture.secrets().roots.into_iter().map(|root| Root { since_ms: 0, version: 0, ..root });
-        assert_eq!((found.collect::<Vec<_>>(), Token::count(&fixture.store).unwrap()), (roots, tokens));
+        assert_eq!((found.collect::<Vec<_>>(), Token::count(&fixture.store).unwrap()), (roots, 0));
         assert!(!security::is_restored(&fixture.store).unwrap());
     }
 }

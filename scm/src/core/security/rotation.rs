@@ -57,7 +57,11 @@ impl Transaction<'_> {
         let version = self.version;
         let mut interrupted = Vec::new();
         if is_restored {
-            self.follow_roots(&roots)?;
+            self.follow_roots(&roots);
+            // A join token of the backup may since have been revoked or used up.
+            for (name, _) in Token::all(self.view)? {
+                Token::delete(&mut self.rows, &name);
+            }
         }
         if is_restored || self.is_continued_by(&keys) {
             for active in keys.iter().filter(|key| key.stage() == Stage::Active) {
@@ -131,15 +135,15 @@ impl Transaction<'_> {
         self.secrets.keys = keys;
     }
 
-    /// Replaces the roots with those of a `newer` state, so that a retired root and its join tokens stay retired.
-    fn follow_roots(&mut self, newer: &[Root]) -> Result<(), Failure> {
+    /// Replaces the roots with those of a `newer` state, so that a retired root stays retired.
+    fn follow_roots(&mut self, newer: &[Root]) {
         let (since_ms, version) = (self.now_ms, self.version);
         let own = self.secrets.roots.clone();
         let find = |root: &Root| own.iter().find(|other| other.fingerprint == root.fingerprint);
-        let Some(active) = newer.iter().find(|root| root.stage() == Stage::Active) else { return Ok(()) };
+        let Some(active) = newer.iter().find(|root| root.stage() == Stage::Active) else { return };
         self.secrets.roots = match find(active).map(Root::stage) {
             // A backup reads the seed just before the tables, which can thus be ahead of it.
-            Some(Stage::Replaced) => return Ok(()),
+            Some(Stage::Replaced) => return,
             Some(Stage::Active) => newer.iter().filter_map(find).cloned().collect(),
             Some(Stage::Pending) | None => Vec::from_iter(newer.iter().map(|root| {
                 let unchanged = find(root).filter(|other| other.stage == root.stage);
@@ -148,12 +152,6 @@ impl Transaction<'_> {
         };
         // The seed lists its active root last, but the tables list the oldest first.
         self.secrets.roots.sort_by_key(|root| root.stage() == Stage::Pending);
-        for (name, token) in Token::all(self.view)? {
-            if self.secrets.roots.iter().all(|root| root.fingerprint != token.root) {
-                Token::delete(&mut self.rows, &name);
-            }
-        }
-        Ok(())
     }
 
     fn has_key(&self, key: &KeyVersion) -> bool {
