@@ -133,6 +133,14 @@ pub(crate) fn note_loss(view: &dyn Read, batch: &mut Batch, stamp: Stamp) -> Res
     Ok(())
 }
 
+/// Asks for a review, because the SCM has lost changes. Its dropped keys, retired roots and join tokens may be back.
+pub(crate) fn request_review(tx: &mut Tx<'_>) -> Result<()> {
+    if records_origins(tx.stamp.layout) {
+        LedgerRow { needs_review: true, ..ledger(tx.view, tx.stamp.now_ms)? }.put(&mut tx.batch);
+    }
+    Ok(())
+}
+
 /// Records that an admin has reviewed who has access.
 pub(crate) fn confirm_review(tx: &mut Tx<'_>) -> std::result::Result<Op, CoreError> {
     let ledger = ledger(tx.view, tx.stamp.now_ms)?;

@@ -14,6 +14,10 @@ use crate::tables::restore::{self, RestoreRow};
 pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError> {
     TIMELINE.advance(tx.view, tx.stamp, &mut tx.batch)?;
     let stored = marks::scm(tx.view)?;
+    // A restore of both managers decides by itself whether it needs a review.
+    if scm.mark.recovery > stored.mark.recovery && restore::get(tx.view)?.is_none() {
+        revocation::request_review(tx)?;
+    }
     if stored.merge(scm) != stored {
         stored.merge(scm).put(&mut tx.batch);
     }
@@ -44,4 +48,22 @@ pub(crate) fn release_restore(tx: &mut Tx<'_>) -> Result<Op, CoreError> {
     restore::remove(&mut tx.batch);
     tx.hints.push(Hint::DeletedBlocks);
     Ok(empty_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::command::Command;
+    use crate::core::test_support::CoreFixture;
+
+    #[test]
+    fn a_rollback_of_the_scm_asks_for_a_review() {
+        let mut fixture = CoreFixture::new(1);
+        for (recovery, sequence, needs_review) in [(0, 5, false), (0, 9, false), (1, 3, true)] {
+            let scm = ScmMark { mark: Mark { recovery, sequence, ..Mark::default() }, ..ScmMark::default() };
+            fixture.run(Command::Checkpoint { scm }).unwrap();
+            fixture.apply(0);
+            assert_eq!(revocation::ledger(&fixture.store, 0).unwrap().needs_review, needs_review);
+        }
+    }
 }
