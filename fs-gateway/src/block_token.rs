@@ -69,6 +69,9 @@ pub(crate) struct BlockClaims {
     /// The ID of the access key from which the client's delegation token comes, or empty.
     #[prost(string, tag = "31")]
     pub access_key: String,
+    /// The identifier of the client's delegation token, or empty. The block token ends with it.
+    #[prost(bytes = "bytes", tag = "32")]
+    pub delegation_token: Bytes,
     /// The IP address of the client to which the token was issued.
     #[prost(string, tag = "14")]
     pub client_address: String,

@@ -10,6 +10,7 @@ mod proxy;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
@@ -26,6 +27,9 @@ use ozone_rpc::socket_owner::SocketOwner;
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::state::Gateway;
+
+/// LIMIT: maximum time for which a connection or a block token keeps working after its delegation token has ended.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The way in which a client authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,6 +70,8 @@ pub(crate) struct Caller {
     pub real_user: Option<Arc<str>>,
     /// The ID of the access key from which the client's token comes, for the audit log.
     pub access_key: Option<Arc<str>>,
+    /// The identifier of the client's delegation token, or nothing.
+    pub token: Bytes,
     pub method: AuthMethod,
     pub origin: Origin,
 }
@@ -74,12 +80,16 @@ impl Caller {
     /// Accepts the name that a client without credentials claims, if SIMPLE authentication is allowed for the client.
     pub fn simple(config: &Config, origin: Origin, user: &str) -> HdfsResult<Self> {
         check_simple_allowed(config, origin)?;
-        Ok(Self { user: checked_name(user)?, real_user: None, access_key: None, method: AuthMethod::Simple, origin })
+        Self::without_token(AuthMethod::Simple, origin, user)
     }
 
     /// Returns the caller for a verified Kerberos principal that `auth_to_local` maps to `user`.
     pub fn kerberos(origin: Origin, user: &str) -> HdfsResult<Self> {
-        Ok(Self { user: checked_name(user)?, real_user: None, access_key: None, method: AuthMethod::Kerberos, origin })
+        Self::without_token(AuthMethod::Kerberos, origin, user)
+    }
+
+    fn without_token(method: AuthMethod, origin: Origin, user: &str) -> HdfsResult<Self> {
+        Ok(Self { user: checked_name(user)?, real_user: None, access_key: None, token: Bytes::new(), method, origin })
     }
 
     /// Returns whether the caller may administer the gateway. An unverified client could claim to be an admin anyway.
@@ -177,7 +187,7 @@ impl ValidToken {
     /// Returns the caller for a client that has proved that it holds this token.
     pub fn caller(&self, origin: Origin) -> Caller {
         let (user, real_user, access_key) = (self.owner.clone(), self.real_user.clone(), self.access_key.clone());
-        Caller { user, real_user, access_key, method: AuthMethod::Token, origin }
+        Caller { user, real_user, access_key, token: self.identifier.clone(), method: AuthMethod::Token, origin }
     }
 }
 

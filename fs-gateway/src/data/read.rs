@@ -48,6 +48,7 @@ async fn open(
     range: Option<Range<u64>>,
     span: &Span,
 ) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
+    gateway.require_delegation_token(claims).await?;
     let range = range.unwrap_or(0..claims.length);
     if claims.lease != 0 || range.start > range.end || range.end > claims.length {
         return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", claims.length)));

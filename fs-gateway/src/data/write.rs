@@ -98,7 +98,11 @@ pub(super) async fn write_block(
     gateway: &Gateway,
     request: OpWriteBlock,
 ) -> io::Result<ConnectionAction> {
-    let claims = match gateway.verify_write_token(&request.header.base_header, &connection.handle) {
+    let verify = async {
+        let claims = gateway.verify_write_token(&request.header.base_header, &connection.handle)?;
+        gateway.require_delegation_token(&claims).await.map(|()| claims)
+    };
+    let claims = match verify.await {
         Ok(claims) => claims,
         Err(error) => return connection.send_error(&error).await.map(|()| ConnectionAction::Close),
     };

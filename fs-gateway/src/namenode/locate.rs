@@ -142,6 +142,7 @@ impl Call {
             user: self.user.to_string(),
             real_user: self.caller.real_user.as_deref().unwrap_or_default().to_owned(),
             access_key: self.caller.access_key.as_deref().unwrap_or_default().to_owned(),
+            delegation_token: self.caller.token.clone(),
             client_address: self.caller.origin.address.to_string(),
             is_secure_transport: self.caller.origin.is_encrypted,
             expires_ms: self.gateway.env.clock.now_ms() + TOKEN_TTL_MS,

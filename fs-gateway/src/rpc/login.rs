@@ -16,7 +16,7 @@ use ozone_gssapi::{Acceptor, Mechanism};
 use ozone_rpc::login_throttle::Client;
 
 use super::frame;
-use crate::auth::{self, Caller, Origin, ValidToken};
+use crate::auth::{self, Caller, Origin, RECHECK_INTERVAL, ValidToken};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
@@ -37,8 +37,6 @@ const TOKEN: &str = "TOKEN";
 const KERBEROS: &str = "KERBEROS";
 const SIMPLE: &str = "SIMPLE";
 const DIGEST_SERVICE: Service = Service { protocol: "", realm: "default" };
-/// LIMIT: maximum time for which an open connection keeps working after its token is canceled or expires.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The authentication state of one connection. It audits each failure, after which the connection must be closed.
 pub(super) struct Login {

@@ -17,13 +17,14 @@ mod transfers;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
 use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::{FileSystem, Inode};
 use ozone_client::memory::Memory;
-use ozone_client::proto::om::v1::{BucketAddress, CreateBucket, KeyFound, ResumeFile};
+use ozone_client::proto::om::v1::{BucketAddress, CreateBucket, KeyFound, LookupToken, ResumeFile};
 use ozone_client::read::ReadLease;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
@@ -50,6 +51,7 @@ use self::stopped_writer::StoppedWriter;
 use self::streams::Streams;
 use self::topology::Topology;
 use self::transfers::Transfers;
+use crate::auth::RECHECK_INTERVAL;
 use crate::block_token::BlockClaims;
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -179,6 +181,8 @@ pub(crate) struct Gateway {
     location_cache: FifoCache<FileKey, Arc<KeyFound>>,
     /// Files that clients are reading sequentially.
     pub downloads: FifoCache<FileKey, Weak<Download>>,
+    /// The time at which each delegation token of an older block token was last found valid.
+    checked_tokens: FifoCache<Bytes, u64>,
     /// Files that WebHDFS clients are about to create.
     pub pending_creates: PendingCreates,
     /// The paths of files whose status was returned recently, by inode ID.
@@ -238,6 +242,7 @@ impl Gateway {
             stopped_writers: FifoCache::new(FILES_MAX),
             location_cache: FifoCache::new(LOCATION_CACHE_MAX),
             downloads: FifoCache::new(FILES_MAX),
+            checked_tokens: FifoCache::new(FILES_MAX),
             pending_creates: PendingCreates::new(),
             inodes: InodeCache::new(),
             renames: RenameLog::default(),
@@ -300,6 +305,23 @@ impl Gateway {
             ctx = ctx.with_access_key(&claims.access_key);
         }
         if claims.real_user.is_empty() { ctx } else { ctx.with_real_user(&claims.real_user) }
+    }
+
+    /// Fails if the delegation token with which a block token was requested has ended.
+    pub async fn require_delegation_token(&self, claims: &BlockClaims) -> Result<(), Error> {
+        let (identifier, now_ms) = (&claims.delegation_token, self.env.clock.now_ms());
+        let is_recent = |checked_ms: u64| Duration::from_millis(now_ms.abs_diff(checked_ms)) <= RECHECK_INTERVAL;
+        if identifier.is_empty()
+            || is_recent(claims.issued_ms())
+            || self.checked_tokens.get(identifier).is_some_and(is_recent)
+        {
+            return Ok(());
+        }
+        let (ctx, request) = (self.context(""), LookupToken { identifier: identifier.clone() });
+        // Boxed, because this rare case would otherwise enlarge the future of each read.
+        Box::pin(self.fs.client().lookup_token(&ctx, request)).await?;
+        self.checked_tokens.put(identifier.clone(), now_ms);
+        Ok(())
     }
 
     /// Issues a block token under the current key.

@@ -104,6 +104,11 @@ class Hdfs:
         with self._errors(), self.client.read(f"/.reserved/volumes/s3v/{bucket}/{key}") as file:
             return file.read()
 
+    def open(self, bucket, key):
+        """Returns a reader, which has the file's block tokens."""
+        with self._errors():
+            return self.client.read(f"/.reserved/volumes/s3v/{bucket}/{key}")
+
     def write(self, bucket, key, data):
         with self._errors(), self.client.create(f"/.reserved/volumes/s3v/{bucket}/{key}") as file:
             file.write(data)
