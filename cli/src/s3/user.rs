@@ -200,6 +200,7 @@ const fn state(user: &om::UserInfo) -> &'static str {
     match (user.is_suspended, user.admin) {
         (true, _) => "suspended",
         _ if user.is_replaced => "refused, because the name belongs to a new or renamed entry of the directory",
+        _ if user.lacks_account => "refused by the directory; see `ozone ldap test`",
         (false, true) => "admin",
         (false, false) => "active",
     }

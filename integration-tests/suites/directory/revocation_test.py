@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from harness.program import output
+from harness.program import assert_failed, output
 from harness.wait import wait_for
 from suites.directory.clients import S3, Console, Hdfs, Refused, Unavailable, sts_login
 from suites.directory.ldap_servers import PASSWORD
@@ -66,6 +66,16 @@ def test_ended_account_loses_every_credential(testbed, ldap, user, state):
     )
     verdict = admin.call("POST", "/access-tests", user=user, action="GetObject", bucket="lake", key="open/a")
     assert (verdict["allowed"], verdict["rule"]) == (False, "USER_REFUSED")
+    for command in (["info", user], ["list", f"--prefix={user}"]):
+        assert "refused by the directory" in testbed.ozone("s3", "user", *command)
+
+
+def test_an_admin_without_an_account_gets_no_token_that_would_be_refused(testbed, user):
+    certificates = testbed.directory / f"admin-of-{user}"
+    testbed.ozone("admin", "cert", "issue", certificates.name, certificates)
+    uri = testbed.cluster.environment["OZONE_HDFS_URI"]
+    result = testbed.attempt("sh", f"--certificates={certificates}", f"--as={user}", "token", "get", uri)
+    assert_failed(result, f"user `{certificates.name}` is neither in the LDAP directory")
 
 
 def test_a_new_password_ends_what_came_from_the_old_one_and_no_key(testbed, ldap, user):

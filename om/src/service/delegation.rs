@@ -25,6 +25,10 @@ impl<L: Log> UserService<L> {
                         cannot have a renewer";
             return Err(Error::new(ErrorCode::PermissionDenied, text));
         }
+        // Each use of the token needs this account, although an admin's certificate does not.
+        if !identity.real_user.is_empty() {
+            self.shared.require_account(&identity.real_user).await?;
+        }
         let mut password = vec![0; 32];
         self.shared.env.rng.fill(&mut password);
         let password = self.access.secrets.protect(Bytes::from(password))?;

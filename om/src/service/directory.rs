@@ -131,10 +131,11 @@ impl<L: Log> Shared<L> {
     }
 
     /// Marks the users who are refused for their entries. An admin can also list users while the directory is down.
-    pub(super) async fn mark_replaced(&self, users: &mut [om::UserInfo]) {
+    pub(super) async fn mark_refused(&self, users: &mut [om::UserInfo]) {
         if self.accounts.directory().is_some() {
             let marks = join_all(users.iter_mut().map(|user| async move {
-                user.is_replaced = self.standing(&user.name).await.is_ok_and(|standing| standing.is_replaced);
+                let standing = self.standing(&user.name).await.unwrap_or_default();
+                (user.is_replaced, user.lacks_account) = (standing.is_replaced, standing.refusal.is_some());
             }));
             tokio::time::timeout(self.config.ldap.timeout.duration(), marks).await.ok();
         }
@@ -147,7 +148,7 @@ impl<L: Log> Shared<L> {
         page.users.iter().for_each(|user| self.accounts.forget(&user.name));
         let standings = try_join_all(page.users.iter().map(|user| self.standing(&user.name))).await?;
         for (user, standing) in page.users.iter_mut().zip(standings) {
-            user.is_replaced = standing.is_replaced;
+            (user.is_replaced, user.lacks_account) = (standing.is_replaced, standing.refusal.is_some());
         }
         Ok(page)
     }

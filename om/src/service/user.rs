@@ -57,7 +57,7 @@ impl<L: Log> UserService<L> {
             user.admin = self.shared.config.is_admin(&user.name);
             self.access.key_uses.complete(user);
         }
-        self.shared.mark_replaced(&mut page.users).await;
+        self.shared.mark_refused(&mut page.users).await;
         Ok(reply(Op::Users(page)))
     }
 
@@ -85,7 +85,8 @@ impl<L: Log> UserService<L> {
         let name = check_identity_name(request.user, "user")?;
         self.shared.log.require_leader().await?;
         let asserted = if is_self { &context.identity.asserted_groups[..] } else { &[] };
-        let Standing { groups: mut external_groups, is_replaced, .. } = self.access.standing(&name, asserted).await?;
+        let Standing { groups: mut external_groups, is_replaced, refusal, .. } =
+            self.access.standing(&name, asserted).await?;
         external_groups.sort_unstable();
         external_groups.dedup();
         let admin = self.shared.config.is_admin(&name);
@@ -98,7 +99,7 @@ impl<L: Log> UserService<L> {
         });
         let mut info = describe.await?;
         self.access.key_uses.complete(&mut info);
-        Ok(reply(Op::User(om::UserInfo { admin, external_groups, ..info })))
+        Ok(reply(Op::User(om::UserInfo { admin, external_groups, lacks_account: refusal.is_some(), ..info })))
     }
 
     pub(super) async fn explain_access(
