@@ -23,7 +23,7 @@ def test_hosts_of_the_latest_release_are_named_until_they_are_upgraded(previous_
     manager.run("sh volume create /earlier")
     with pytest.raises(ClientError, match="InvalidAccessKeyId"):
         stranger = s3.client(f"http://{manager.address}:9878", s3.key_pair("UNKNOWN", "secret"))
-        stranger.get_object(Bucket="bucket", Key="a b")
+        stranger.get_object(Bucket="bucket", Key="a+b")
     manager.words = [program()]
     assert_failed(manager.attempt("admin audit"), "runs a release that cannot search")
 
@@ -40,8 +40,8 @@ def test_hosts_of_the_latest_release_are_named_until_they_are_upgraded(previous_
     upgrade(other)
     expected = "incomplete: all hosts: a missing log goes unnoticed until the upgrade is finalized\n"
     wait_for("the new processes have reached the SCM", lambda: manager.attempt(SEARCH).stderr, expected=expected)
-    result = manager.attempt("admin audit --path='s3://bucket/a b'")
-    assert "resource=/bucket/a%20b " in result.stdout
+    result = manager.attempt("admin audit --path=s3://bucket/a+b")
+    assert "resource=/bucket/a%2Bb " in result.stdout
 
     manager.run("admin upgrade finalize --yes")
     result = manager.attempt(SEARCH)
