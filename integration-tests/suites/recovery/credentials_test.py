@@ -390,7 +390,8 @@ class Model:
         done = self.site.restore_status(by.user, restore)["done"]["created"]
         state = self.site.restore_status(by.user, restore, "--wait")["state"]
         print(f"the restore of {by} was at {done}, and is {state}")
-        if self.is_intact(by):
+        # A key returns after a suspension, but its restore does not.
+        if self.is_intact(by) and (event, near.user) != ("suspend briefly", by.user):
             assert state == "DONE"
         else:
             assert state == "FAILED" or done + ROUND >= DIRECTORIES
