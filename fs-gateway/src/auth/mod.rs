@@ -10,7 +10,6 @@ mod proxy;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
@@ -27,9 +26,6 @@ use ozone_rpc::socket_owner::SocketOwner;
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::state::Gateway;
-
-/// LIMIT: maximum time for which a connection or a block token keeps working after its delegation token has ended.
-pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The way in which a client authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -16,7 +16,7 @@ use ozone_gssapi::{Acceptor, Mechanism};
 use ozone_rpc::login_throttle::Client;
 
 use super::frame;
-use crate::auth::{self, Caller, Origin, RECHECK_INTERVAL, ValidToken};
+use crate::auth::{self, Caller, Origin, ValidToken};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
@@ -24,7 +24,7 @@ use crate::protection::Protection;
 use crate::sasl::digest::{Challenge, Response, Service};
 use crate::sasl::gssapi::{Negotiation, Step};
 use crate::sasl::{Negotiated, SecurityLayer, level_names};
-use crate::state::Gateway;
+use crate::state::{Gateway, RECHECK_INTERVAL};
 
 /// Values of `state` in a SASL message.
 const SUCCESS: u32 = 0;

@@ -51,7 +51,6 @@ use self::stopped_writer::StoppedWriter;
 use self::streams::Streams;
 use self::topology::Topology;
 use self::transfers::Transfers;
-use crate::auth::RECHECK_INTERVAL;
 use crate::block_token::BlockClaims;
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -60,6 +59,8 @@ use crate::hadoop::Token;
 /// Maximum memory in bytes that one read or write stream uses: the data that `ozone_client` keeps in flight with its
 /// default tuning.
 pub(crate) const STREAM_MEMORY: u64 = 8 << 20;
+/// LIMIT: maximum time for which a connection or a block token keeps working after its delegation token has ended.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A block size must be a positive multiple of this many bytes, because HDFS clients checksum in chunks of this size.
 pub(crate) const BLOCK_SIZE_ALIGNMENT: u64 = 512;
 /// LIMIT: maximum number of entries in each cache of leases or downloads. The OM is queried again for evicted entries.
