@@ -87,10 +87,18 @@ def pull(host, number):
     host.shell(f"mkdir -p /pulled{number} && mount --bind /data{number} /pulled{number} && umount --lazy /data{number}")
 
 
+def members(host):
+    return {member["id"] for role in ("om", "scm") for member in host.json(f"admin {role} roles")["members"]}
+
+
 def replace(host, number):
     host.insert_disk(f"/data{number}")
     host.shell(f"install -d -o ozone -g ozone /data{number}/ozone")
+    before = members(host)
     host.run(f"admin datanode disk replace h1 /data{number}/ozone --yes")
+    # The first three disks have the metadata. Their members count as healthy for a moment after they have stopped.
+    if number <= 3:
+        wait_for("both groups have a new member", lambda: len(members(host) - before), TIMEOUT, 2)
     host.wait_for_voters(3, TIMEOUT)
     host.wait_until_ready()
 
