@@ -9,6 +9,7 @@ test.use({ clusterOptions: { datanodes: 3 } });
 interface Verdict {
   allowed: boolean;
   rule: string;
+  detail?: string | null;
   statements: { policy: string | null; index: number; decides: boolean; groups: string[] }[];
 }
 
@@ -138,7 +139,9 @@ test("every verdict equals the result of the real request", async ({ cluster }) 
     const { status, json } = await ask(cluster, cluster.admin, who(name), action, path);
     const real = await send();
     // A denied action on a missing key gets 404 instead, if the decision needs the object and the user may list it.
-    const agrees = json.allowed ? real !== 403 : real === 403 || (real === 404 && path.endsWith("missing"));
+    // The real listings have no delimiter.
+    const allowed = json.allowed && !json.detail?.includes("without the delimiter");
+    const agrees = allowed ? real !== 403 : real === 403 || (real === 404 && path.endsWith("missing"));
     if (status !== 200 || real === 500 || real === 503 || !agrees)
       differences.push(`${name} ${action} ${path}: ${real} ${json.rule}`);
   };

@@ -21,10 +21,10 @@ use ozone_iam::{
 use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
 
 use crate::core::access::policy::{BucketRulesCache, Evaluator, Needs, Scope, Standard, Target};
-use crate::core::access::{self, Caller, Extent, Policies, Question, RequiredAccess, Rule, Subject};
+use crate::core::access::{self, Allowed, Caller, Extent, Policies, Question, RequiredAccess, Rule, Subject};
 use crate::core::identity::acl::find_row;
 use crate::core::identity::policy;
-use crate::core::{CoreError, NamespaceView, Settings, encryption, find_bucket};
+use crate::core::{CoreError, NamespaceView, Settings, encryption, find_bucket, list};
 use crate::prepare::{convert, operations};
 use crate::tables::bucket::BucketRow;
 use crate::tables::identity::{self, IdentityKind};
@@ -324,7 +324,7 @@ impl Probe<'_> {
             (Verdict::Allowed, Decision::Allowed(reason)) => {
                 let outcome = self.decide(true, required)?;
                 let is_by_policy = outcome.allowed && outcome.rule != AccessRule::Ranger;
-                Ok(if is_by_policy { Outcome::new(true, self.allowing_rule(reason, bucket)) } else { outcome })
+                Ok(if is_by_policy { Outcome { rule: self.allowing_rule(reason, bucket), ..outcome } } else { outcome })
             }
             (Verdict::NotPublic, _) => Ok(Outcome::new(false, AccessRule::NotPublic)),
             (Verdict::Denied(Reason::BucketPolicy), _) => Ok(Outcome::new(false, AccessRule::BucketPolicy)),
@@ -364,6 +364,7 @@ impl Probe<'_> {
         let mut caller = Caller { gateway_authorized, policies, ..self.caller.clone() };
         let extent = if required.iter().any(access::catalog::is_removal) { Extent::Whole } else { Extent::Limited };
         let decision = access::decide(self.view, &self.settings, &mut caller, Question::new(required, extent))?;
+        let limit = decision.verdict.as_ref().map_or(Ok(None), |allowed| self.limit_of_listing(allowed))?;
         let denial = match decision.verdict {
             Err(error) if error.code != ErrorCode::PermissionDenied => return Err(error.into()),
             verdict => verdict.err().map(|error| error.message),
@@ -379,9 +380,30 @@ impl Probe<'_> {
         };
         let allowed = denial.is_none();
         Ok(match self.deciding_policy(denial.as_deref())? {
-            Some(detail) => Outcome { allowed, rule: AccessRule::Ranger, detail },
-            None => Outcome { allowed, rule, detail: denial.unwrap_or_default() },
+            Some(detail) => {
+                let detail = Vec::from_iter([detail].into_iter().chain(limit)).join("; ");
+                Outcome { allowed, rule: AccessRule::Ranger, detail }
+            }
+            None => Outcome { allowed, rule, detail: denial.or(limit).unwrap_or_default() },
         })
+    }
+
+    /// If the action is a listing that is allowed only with a delimiter, says where the first page without one fails.
+    fn limit_of_listing(&self, allowed: &Allowed<'_>) -> Result<Option<String>, CoreError> {
+        if !matches!(self.action, Action::ListBucket | Action::ListBucketVersions) || allowed.permissions.is_none() {
+            return Ok(None);
+        }
+        let address = convert::address(self.address())?;
+        let request = om::ListKeys { prefix: self.key.clone(), ..Default::default() };
+        let first_page = |view: &NamespaceView<'_>| list::keys(view, &address, &request);
+        match allowed.list(self.view, self.caller.user.is_empty(), &self.key, first_page) {
+            Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
+                Ok(Some(format!("a listing without the delimiter `/` fails: {}", error.message)))
+            }
+            // The real request reports any other refusal itself.
+            Ok(_) | Err(CoreError::Rejected(_)) => Ok(None),
+            Err(stop) => Err(stop),
+        }
     }
 
     /// Describes the policy of Ranger that has decided the last check, or the lack of one if that has refused it. Returns
