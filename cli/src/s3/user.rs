@@ -99,9 +99,13 @@ pub(super) fn needs_identities(error: &anyhow::Error) -> bool {
 /// Returns a user, unless the OM knows nothing about the name.
 pub(super) async fn fetch(connection: &Connection, user: &str) -> Result<Option<om::UserInfo>> {
     let found = connection.client.get_user(&connection.context(), om::GetUser { user: user.to_owned() }).await?;
-    let name = found.name.clone();
-    let external_groups = found.external_groups.clone();
-    Ok(Some(found).filter(|found| *found != om::UserInfo { name, external_groups, ..om::UserInfo::default() }))
+    Ok(Some(found).filter(|found| !is_blank(found)))
+}
+
+/// Returns whether the OM stores nothing about a user.
+fn is_blank(user: &om::UserInfo) -> bool {
+    let (name, external_groups) = (user.name.clone(), user.external_groups.clone());
+    *user == om::UserInfo { name, external_groups, lacks_account: user.lacks_account, ..om::UserInfo::default() }
 }
 
 fn change(cluster: &ClusterArgs, output: Output, user: &str, change: UserChange, done: &str) -> Result<()> {
@@ -189,7 +193,10 @@ fn list(cluster: &ClusterArgs, output: Output, args: &ListArgs) -> Result<()> {
 
 fn info(cluster: &ClusterArgs, output: Output, name: &str) -> Result<()> {
     cluster.run(Manager::Om, None, async |connection| {
-        let user = fetch(&connection, name).await?.ok_or_else(|| {
+        let is_only_deleted = |user: &om::UserInfo| {
+            user.is_deleted && is_blank(&om::UserInfo { is_deleted: false, is_suspended: false, ..user.clone() })
+        };
+        let user = fetch(&connection, name).await?.filter(|user| !is_only_deleted(user)).ok_or_else(|| {
             Error::new(ErrorCode::EntityNotFound, format!("user `{name}` has no access keys, policies or memberships"))
         })?;
         Ok(output.show(&UserJson::from(&user), || describe(&user))?)
@@ -198,6 +205,7 @@ fn info(cluster: &ClusterArgs, output: Output, name: &str) -> Result<()> {
 
 const fn state(user: &om::UserInfo) -> &'static str {
     match (user.is_suspended, user.admin) {
+        _ if user.is_deleted => "deleted",
         (true, _) => "suspended",
         _ if user.is_replaced => "refused, because the name belongs to a new or renamed entry of the directory",
         _ if user.lacks_account => "refused by the directory; see `ozone ldap test`",

@@ -17,6 +17,7 @@ use crate::tables::{decode, ldap_entry};
 pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om::UserInfo> {
     let row = identity::get(view, IdentityKind::User, &name)?;
     let is_suspended = now_ms < user_state::suspended_until_ms(view, &name, &row)?;
+    let is_deleted = row.is_deleted();
     let IdentityRow { policies, memberships: groups, access_keys, role, is_restricted, .. } = row;
     let mut keys = Vec::new();
     for access_key in [name.clone()].into_iter().chain(access_keys) {
@@ -34,6 +35,7 @@ pub(crate) fn describe(view: &dyn Read, name: String, now_ms: u64) -> Result<om:
         groups,
         role,
         is_suspended,
+        is_deleted,
         is_restricted,
         ..om::UserInfo::default()
     })
