@@ -115,7 +115,8 @@ impl Probe<'_> {
         // The gateway looks up an object whose owner, ACL or tags affect the result, before it changes it.
         if outcome.allowed && evaluation.depends_on_object && !matches!(op, Op::LookupKey(_)) {
             let lookup = om::LookupKey { bucket: self.address(), key: self.key.clone(), ..Default::default() };
-            let read = self.decide(true, &operations::required_access(&Op::LookupKey(lookup))?)?;
+            let lookup = Op::LookupKey(lookup);
+            let read = self.decide(true, &lookup, &operations::required_access(&lookup)?)?;
             outcome = if read.allowed { outcome } else { read };
         }
         let listing = || self.evaluate(Action::ListBucket, Target::Listing(self.key.clone(), Bytes::new()));
@@ -322,7 +323,7 @@ impl Probe<'_> {
             self.settings.acl_enabled || bucket.is_some_and(|it| it.is_shared() || it.ranger.is_some());
         match (*verdict, explanation.decision) {
             (Verdict::Allowed, Decision::Allowed(reason)) => {
-                let outcome = self.decide(true, required)?;
+                let outcome = self.decide(true, op, required)?;
                 let is_by_policy = outcome.allowed && outcome.rule != AccessRule::Ranger;
                 Ok(if is_by_policy { Outcome { rule: self.allowing_rule(reason, bucket), ..outcome } } else { outcome })
             }
@@ -330,14 +331,14 @@ impl Probe<'_> {
             (Verdict::Denied(Reason::BucketPolicy), _) => Ok(Outcome::new(false, AccessRule::BucketPolicy)),
             (Verdict::Denied(_), _) => Ok(Outcome::new(false, AccessRule::IdentityPolicy)),
             // The listing shows only what the user may use, so it needs no `Allow`.
-            (Verdict::Unmatched, _) if matches!(op, Op::ListBuckets(_)) => self.decide(false, required),
+            (Verdict::Unmatched, _) if matches!(op, Op::ListBuckets(_)) => self.decide(false, op, required),
             // Only an owner changes a bucket's settings without a policy.
             (Verdict::Undecided, _)
                 if has_native_rules
                     && !self.caller.user.is_empty()
                     && !matches!(op, Op::PutSetting(_) | Op::UpdateBucket(_)) =>
             {
-                let outcome = self.decide(false, required)?;
+                let outcome = self.decide(false, op, required)?;
                 Ok(if !outcome.allowed && explanation.is_blocked { denied(outcome.rule) } else { outcome })
             }
             (Verdict::Undecided, _) => Ok(denied(AccessRule::DefaultDeny)),
@@ -358,13 +359,13 @@ impl Probe<'_> {
     }
 
     /// Returns the OM's decision on the gateway's call.
-    fn decide(&self, gateway_authorized: bool, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
+    fn decide(&self, gateway_authorized: bool, op: &Op, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
         let needs = Needs::new(self.scope()?);
         let policies = Policies::new(needs, self.subject.clone(), self.buckets, Standard::OriginalsOnly)?;
         let mut caller = Caller { gateway_authorized, policies, ..self.caller.clone() };
         let extent = if required.iter().any(access::catalog::is_removal) { Extent::Whole } else { Extent::Limited };
         let decision = access::decide(self.view, &self.settings, &mut caller, Question::new(required, extent))?;
-        let limit = decision.verdict.as_ref().map_or(Ok(None), |allowed| self.limit_of_listing(allowed))?;
+        let limit = decision.verdict.as_ref().map_or(Ok(None), |allowed| self.limit_of_listing(op, allowed))?;
         let denial = match decision.verdict {
             Err(error) if error.code != ErrorCode::PermissionDenied => return Err(error.into()),
             verdict => verdict.err().map(|error| error.message),
@@ -388,9 +389,10 @@ impl Probe<'_> {
         })
     }
 
-    /// If the action is a listing that is allowed only with a delimiter, says where the first page without one fails.
-    fn limit_of_listing(&self, allowed: &Allowed<'_>) -> Result<Option<String>, CoreError> {
-        if !matches!(self.action, Action::ListBucket | Action::ListBucketVersions) || allowed.permissions.is_none() {
+    /// If `op` is a listing that is allowed only with a delimiter, says where the first page without one fails. A probe
+    /// that assumes its key is about rules alone, and reads no page.
+    fn limit_of_listing(&self, op: &Op, allowed: &Allowed<'_>) -> Result<Option<String>, CoreError> {
+        if !matches!(op, Op::ListKeys(_) | Op::ListVersions(_)) || self.assumes_key || allowed.permissions.is_none() {
             return Ok(None);
         }
         let address = convert::address(self.address())?;
