@@ -118,7 +118,8 @@ def check_discovery(caller: Caller) -> None:
 
 def check_namespace(cluster: RoleCluster, admin: Caller) -> None:
     assert admin.sending("ozone-request-id: chosen-1").call("CreateVolume", volume="typed")["owner"] == "ozone"
-    assert_audited(admin, "user=ozone op=CREATE_VOLUME resource=/typed result=SUCCESS ", " request_id=chosen-1 ")
+    record = "user=ozone op=CREATE_VOLUME resource=/typed result=SUCCESS reason=admin request_id=chosen-1 "
+    assert_audited(admin, record)
     admin.call("CreateBucket", address={"volume": "typed", "bucket": "first"}, quotaNames=7)
     assert "first" in cluster.run("sh bucket list /typed")
     admin.fails("InfoVolume", "Code: NotFound", "code: VOLUME_NOT_FOUND", "ozone-retry: never", volume="no1")
