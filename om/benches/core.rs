@@ -39,8 +39,13 @@ struct Fixture {
 impl Fixture {
     fn run(&mut self, command: impl Into<CommandRequest>) {
         self.sequence += 1;
-        let stamp =
-            Stamp { now_ms: 1_790_000_000_000 + self.sequence, term: 1, sequence: self.sequence, layout: LAYOUT };
+        let stamp = Stamp {
+            now_ms: 1_790_000_000_000 + self.sequence,
+            previous_ms: 0,
+            term: 1,
+            sequence: self.sequence,
+            layout: LAYOUT,
+        };
         let view = View::new(&*self.store, &self.overlay);
         let settings = Settings {
             read_token_ttl_ms: 60_000,
@@ -48,6 +53,7 @@ impl Fixture {
             acl_enabled: true,
             public_without_acl: false,
             lease_soft_limit_ms: 60_000,
+            limits: &ozone_om::core::Limits::PRODUCTION,
         };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");

@@ -142,6 +142,9 @@ pub struct Config {
     /// The list to which the role adds its background tasks.
     #[serde(skip)]
     pub tasks: TaskList,
+    /// The sizes of pages, batches and queues.
+    #[serde(skip)] // Only the simulator changes them.
+    pub internal_limits: &'static crate::core::Limits,
 }
 
 impl Default for Config {
@@ -191,6 +194,7 @@ impl Default for Config {
             limits: Limits::default(),
             updates: Updates::default(),
             tasks: TaskList::default(),
+            internal_limits: crate::core::Limits::DEFAULT,
         }
     }
 }
@@ -255,6 +259,7 @@ impl Config {
             acl_enabled: self.enforces_acls(),
             public_without_acl: self.acl_enabled.is_none(),
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
+            limits: self.internal_limits,
         }
     }
 

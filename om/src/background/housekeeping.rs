@@ -61,7 +61,12 @@ pub(crate) fn plan(
     commands.extend(plan_upload_aborts(view, time.expiry_ms, ttl_ms, &mut pass.upload_ages)?);
     let interval_ms = config.trash_interval.as_millis();
     if std::mem::take(&mut pass.trash) && interval_ms != 0 || pass.purged {
-        let due = trash::plan(&NamespaceView::uncached(view), time, interval_ms, STEP_MAX)?;
+        let due = trash::plan(
+            &NamespaceView::uncached(view).with_limits(config.internal_limits),
+            time,
+            interval_ms,
+            STEP_MAX,
+        )?;
         // A warehouse that lacks space loses one purged table at a time.
         pass.purged = !due.is_empty();
         commands.extend(due);

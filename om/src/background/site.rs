@@ -122,7 +122,8 @@ async fn advance<L: Log>(service: Arc<SiteService<L>>, id: BucketId) {
             let read = service.shared.read_blocking(move |view| {
                 let site = Site::get(view, id)?;
                 let has_access = cluster_pair::sends_within_pair(view, &site)?;
-                let read = queue::next_digests(&site, now_ms).map(|read| om::ReadDigests { has_access, ..read });
+                let read =
+                    queue::next_digests(&site, view.limits, now_ms).map(|read| om::ReadDigests { has_access, ..read });
                 let scan = read.map(|read| site.remote(view).map(|it| (read, it)));
                 Ok((site.bucket.site.is_some() && site.can_advance(view, now_ms)?, scan.transpose()?, site))
             });

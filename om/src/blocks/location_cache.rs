@@ -21,9 +21,10 @@ use parking_lot::Mutex;
 
 use super::locator::{LEADER_WAIT, Located, locate};
 use super::scm_client::Scm;
+use crate::core::Limits;
 
-/// LIMIT: the minimum capacity, in containers of about 200 bytes each: 5 PiB of full containers with three replicas.
-const CAPACITY_MIN: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+/// LIMIT: entries that are evicted at once, under the lock.
+const EVICTED_MAX: usize = 1 << 14;
 /// LIMIT: the capacity is one container for this many bytes of `om.store_memory`, so a full cache adds a fifth to it.
 const STORE_BYTES_PER_ENTRY: u64 = 1 << 10;
 /// LIMIT: the minimum time between two requests that only refresh expired entries.
@@ -161,7 +162,7 @@ impl LocationCache {
             scm,
             clock,
             ttl_ms,
-            capacity: CAPACITY_MIN,
+            capacity: Limits::DEFAULT.cached_locations,
             entries: Mutex::default(),
             expired: Mutex::default(),
             addresses: Mutex::default(),
@@ -174,8 +175,8 @@ impl LocationCache {
 
     /// Raises the capacity in proportion to the memory of the OM's store.
     #[must_use]
-    pub fn sized_for(self, store_memory: u64) -> Self {
-        Self { capacity: CAPACITY_MIN.max((store_memory / STORE_BYTES_PER_ENTRY) as usize), ..self }
+    pub fn sized_for(self, store_memory: u64, limits: &Limits) -> Self {
+        Self { capacity: limits.cached_locations.max((store_memory / STORE_BYTES_PER_ENTRY) as usize), ..self }
     }
 
     fn now_ms(&self) -> u64 {
@@ -196,7 +197,7 @@ impl LocationCache {
         }
         if entries.len() >= self.capacity && !entries.contains_key(&container) {
             // Evict arbitrary entries. Any that are still in use will be requested again.
-            let evicted: Vec<ContainerId> = entries.keys().copied().take(CAPACITY_MIN / 64).collect();
+            let evicted: Vec<ContainerId> = entries.keys().copied().take(EVICTED_MAX.min(self.capacity / 64)).collect();
             evicted.iter().for_each(|container| drop(entries.remove(container)));
         }
         entries.insert(container, CacheEntry { location: Arc::new(location), updated_ms, expires_ms });

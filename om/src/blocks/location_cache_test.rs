@@ -6,6 +6,7 @@ use ozone_common::env::ManualClock;
 use ozone_proto::scm::v1::{scm_request, scm_response};
 
 use super::*;
+use crate::core::Limits;
 
 const TTL_MS: u64 = 60_000;
 
@@ -102,8 +103,8 @@ async fn error_for_unknown_container_includes_its_id() {
 
 #[tokio::test]
 async fn the_cache_is_bounded_and_stores_each_address_once() {
-    for (store_memory, capacity) in [(0, CAPACITY_MIN), (4 << 20, 4096)] {
-        let cache = cache(&fake_scm(Behavior::Epoch(1), &[])).0.sized_for(store_memory);
+    for (store_memory, capacity) in [(0, Limits::SMALL.cached_locations), (4 << 20, 4096)] {
+        let cache = cache(&fake_scm(Behavior::Epoch(1), &[])).0.sized_for(store_memory, &Limits::SMALL);
         for id in 1..=2 * capacity as u64 {
             epoch(&cache, id, false).await.unwrap();
         }

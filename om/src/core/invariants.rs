@@ -622,7 +622,12 @@ impl Checker {
     fn check_fsck(&mut self, view: &dyn Read) -> Result<()> {
         let mut report = |counter| self.violations.push(format!("fsck reports {counter:?}"));
         for (row_key, value) in rows(view, bucket::TABLE)? {
-            UsageErrors::default().check_bucket(view, &row_key, &decode(bucket::TABLE, value)?, &mut report)?;
+            UsageErrors::default().check_bucket(
+                &super::NamespaceView::uncached(view),
+                &row_key,
+                &decode(bucket::TABLE, value)?,
+                &mut report,
+            )?;
         }
         Tally::ALL.into_iter().flat_map(|tally| tally.check(view).unwrap()).for_each(report);
         let references = References::collect(view, &Selection { listed: BTreeSet::new(), from: 0 }, usize::MAX)?;

@@ -24,6 +24,7 @@ mod grants;
 pub(crate) mod identity;
 mod keys;
 pub(crate) mod lifecycle;
+mod limits;
 pub(crate) mod maintenance;
 mod multipart;
 pub(crate) mod queries;
@@ -68,6 +69,7 @@ pub(crate) use identity::secret::describe as describe_secret;
 use identity::{acl, delegation, policy, secret, tenant};
 pub(crate) use keys::encryption;
 use keys::{key, metadata, rewrite};
+pub use limits::Limits;
 use maintenance::{purge, rollback, time_repair};
 pub(crate) use multipart::checksum::value_length as checksum_length;
 use multipart::upload;
@@ -93,6 +95,8 @@ pub struct Settings {
     pub public_without_acl: bool,
     /// How long the writer of an open file must be idle before another writer may take over its lease, in milliseconds.
     pub lease_soft_limit_ms: u64,
+    /// The limits of the views in which commands run.
+    pub limits: &'static Limits,
 }
 
 impl Settings {
@@ -203,7 +207,8 @@ impl Executor for Core {
     ) -> ozone_kvstore::Result<Effects<Hint>> {
         self.directories.begin_command(stamp);
         let rows = recent_rows::RecentRows::new(view);
-        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(&rows, &self.directories), stamp, request)
+        let view = NamespaceView::cached(&rows, &self.directories).with_limits(self.settings.limits);
+        execute_until(self.expiry_ms, &self.settings, &view, stamp, request)
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) const SETTINGS: Settings = Settings {
     acl_enabled: false,
     public_without_acl: false,
     lease_soft_limit_ms: 60_000,
+    limits: &super::Limits::SMALL,
 };
 
 pub(super) type Outcome = Result<Op, ErrorCode>;
@@ -115,7 +116,13 @@ impl CoreFixture {
 
     /// Returns the stamp of the current command. Its effects must pass through [`migrate::test_support::write_as`].
     pub fn stamp(&self) -> Stamp {
-        Stamp { now_ms: self.now_ms, term: self.term, sequence: self.sequence, layout: self.layout.max(LAYOUT_FLOOR) }
+        Stamp {
+            now_ms: self.now_ms,
+            previous_ms: 0,
+            term: self.term,
+            sequence: self.sequence,
+            layout: self.layout.max(LAYOUT_FLOOR),
+        }
     }
 
     /// Continues with this build's layout version, and runs the migration to its end.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 
-use super::DirectoryCache;
+use super::{DirectoryCache, Limits};
 use crate::tables::key::KeyRow;
 
 /// What a walk does with the contents of a directory.
@@ -30,6 +30,8 @@ pub struct NamespaceView<'a> {
     rows: &'a dyn Read,
     cache: Option<&'a DirectoryCache>,
     filter: Option<DirectoryFilter<'a>>,
+    /// The limits of the work that a command or read does in this view.
+    pub(crate) limits: &'static Limits,
 }
 
 impl<'a> NamespaceView<'a> {
@@ -38,17 +40,23 @@ impl<'a> NamespaceView<'a> {
     /// A cache must serve either committed rows or the rows of one leader, never both, because a new leader reuses
     /// the sequence numbers of uncommitted commands.
     pub fn cached(rows: &'a dyn Read, cache: &'a DirectoryCache) -> Self {
-        Self { rows, cache: Some(cache), filter: None }
+        Self { rows, cache: Some(cache), filter: None, limits: Limits::DEFAULT }
     }
 
     /// Creates a view that reads everything from `rows`.
     pub fn uncached(rows: &'a dyn Read) -> Self {
-        Self { rows, cache: None, filter: None }
+        Self { rows, cache: None, filter: None, limits: Limits::DEFAULT }
+    }
+
+    /// Replaces the default limits with those of the OM's settings.
+    #[must_use]
+    pub(crate) const fn with_limits(self, limits: &'static Limits) -> Self {
+        Self { limits, ..self }
     }
 
     /// Returns a view of the same rows in which `filter` decides which directories a walk enters.
     pub(crate) fn filtered<'f>(&'f self, filter: DirectoryFilter<'f>) -> NamespaceView<'f> {
-        NamespaceView { rows: self.rows, cache: self.cache, filter: Some(filter) }
+        NamespaceView { rows: self.rows, cache: self.cache, filter: Some(filter), limits: self.limits }
     }
 
     /// Returns what a walk does with the contents of the directory at `path`.

@@ -22,7 +22,6 @@ use ozone_proto::om::v1::{FsckContainer, FsckCounter, FsckPhase, FsckTotals};
 use super::Job;
 use super::cluster::{self, BATCH_MAX, Inspection, Record};
 use super::findings::{ContainerFindings, Findings};
-use crate::core::CoreError;
 use crate::core::command::Command;
 use crate::core::fsck::keys;
 use crate::core::fsck::local_set::LocalSet;
@@ -30,6 +29,7 @@ use crate::core::fsck::references::{Referenced, References, Selection};
 use crate::core::fsck::repair::FsckCommand;
 use crate::core::fsck::tallies::Tally;
 use crate::core::fsck::usage::UsageErrors;
+use crate::core::{CoreError, NamespaceView};
 use crate::error::store;
 use crate::log::Log;
 use crate::tables::bucket::{self, BucketRow};
@@ -298,7 +298,11 @@ impl<L: Log> Check<'_, L> {
         let mut after = self.progress.last_bucket.clone();
         loop {
             let mut errors = std::mem::take(&mut self.findings.usage);
-            let recount = move |view: &dyn Read| Ok((recount_buckets(view, &after, &mut errors)?, errors));
+            let limits = self.job.service.shared.config.internal_limits;
+            let recount = move |rows: &dyn Read| {
+                let view = NamespaceView::uncached(rows).with_limits(limits);
+                Ok((recount_buckets(&view, &after, &mut errors)?, errors))
+            };
             let (recounted, errors) = self.job.scan(recount).await?;
             self.findings.usage = errors;
             let Some(last) = recounted.last else { return Ok(()) };
@@ -331,7 +335,9 @@ impl<L: Log> Check<'_, L> {
         let findings = Arc::new(std::mem::take(&mut self.findings));
         if findings.containers.values().any(|found| !found.damage.is_empty()) {
             let damaged = findings.clone();
-            self.totals.affected_keys = self.job.scan(move |view| count_keys(view, &damaged)).await?;
+            let limits = service.shared.config.internal_limits;
+            let count = move |rows: &dyn Read| count_keys(&NamespaceView::uncached(rows).with_limits(limits), &damaged);
+            self.totals.affected_keys = self.job.scan(count).await?;
         }
         let is_saved = fsck::progress(&service.shared.log.view()).map_err(|error| store(&error))?.is_some();
         if is_saved && run.scope.is_empty() {
@@ -389,7 +395,7 @@ struct Recounted {
     wrong_count: u64,
 }
 
-fn recount_buckets(view: &dyn Read, after: &[u8], errors: &mut UsageErrors) -> Result<Recounted, CoreError> {
+fn recount_buckets(view: &NamespaceView<'_>, after: &[u8], errors: &mut UsageErrors) -> Result<Recounted, CoreError> {
     let mut recounted = Recounted::default();
     let buckets = view.scan(bucket::TABLE, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?;
     for entry in buckets.take(BUCKETS_PER_SCAN) {
@@ -405,7 +411,7 @@ fn recount_buckets(view: &dyn Read, after: &[u8], errors: &mut UsageErrors) -> R
     Ok(recounted)
 }
 
-fn count_keys(view: &dyn Read, findings: &Findings) -> Result<u64, CoreError> {
+fn count_keys(view: &NamespaceView<'_>, findings: &Findings) -> Result<u64, CoreError> {
     let mut count = 0;
     let mut cursor = Bytes::new();
     loop {

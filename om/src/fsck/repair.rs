@@ -17,8 +17,6 @@ use crate::tables::deleted::{self, BlockSpan};
 
 /// LIMIT: orphans that one command frees.
 const ORPHANS_PER_COMMAND: usize = 50_000;
-/// LIMIT: corrections in one command. Each changes the usage rows of a directory and its ancestors.
-const CORRECTIONS_PER_COMMAND: usize = if cfg!(test) { 3 } else { 64 };
 
 impl<L: Log> Job<'_, L> {
     /// Repairs the requested kinds of findings. After a failure, a new check finds what is left.
@@ -66,7 +64,9 @@ impl<L: Log> Job<'_, L> {
 
     async fn correct_counters(&self, findings: &Findings) -> Result<(), Error> {
         let corrections = findings.usage.corrections();
-        for (repairs, corrections) in (findings.repairs..).zip(corrections.chunks(CORRECTIONS_PER_COMMAND)) {
+        for (repairs, corrections) in (findings.repairs..)
+            .zip(corrections.chunks(self.service.shared.config.internal_limits.fsck_command_corrections))
+        {
             self.propose(FsckCommand::CorrectUsage { repairs, corrections: corrections.to_vec() }).await?;
         }
         let mut tallies = findings.tallies.clone();

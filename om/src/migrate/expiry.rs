@@ -6,7 +6,6 @@ use ozone_common::id::BucketId;
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::SettingKind;
 
-use super::ROWS_MAX;
 use crate::core::CoreError;
 use crate::core::lifecycle::rules;
 use crate::core::maintenance::purge::next_rows;
@@ -35,7 +34,7 @@ pub(super) fn has_unindexed_uploads(view: &dyn Read) -> Result<bool, CoreError> 
 
 pub(super) fn index_uploads(tx: &mut Tx<'_>) -> Result<(), CoreError> {
     let after = expiry::upload_ages_backfill(tx.view)?.cursor;
-    let (rows, has_more) = next_rows(tx.view, upload::TABLE, &[], &after, ROWS_MAX)?;
+    let (rows, has_more) = next_rows(tx.view, upload::TABLE, &[], &after, tx.view.limits.migrated_rows)?;
     put_upload_progress(tx, rows.last().filter(|_| has_more).map(|(row_key, _)| row_key.clone()));
     for (row_key, value) in rows {
         let row: UploadRow = decode(upload::TABLE, value)?;

@@ -2,7 +2,6 @@
 
 use ozone_common::id::BucketId;
 
-use super::ROWS_MAX;
 use crate::core::CoreError;
 use crate::core::maintenance::purge::next_rows;
 use crate::core::transaction::Tx;
@@ -19,7 +18,8 @@ pub(crate) fn lacks_inode_index(bucket: &BucketRow) -> bool {
 /// rename indexes it.
 pub(super) fn index(tx: &mut Tx<'_>, id: BucketId) -> Result<(), CoreError> {
     let Some(mut bucket) = bucket::by_id(tx.view, id)? else { return Ok(()) };
-    let (rows, has_more) = next_rows(tx.view, key::TABLE, &key::key(id, b""), &bucket.index_cursor, ROWS_MAX)?;
+    let (rows, has_more) =
+        next_rows(tx.view, key::TABLE, &key::key(id, b""), &bucket.index_cursor, tx.view.limits.migrated_rows)?;
     for (row_key, value) in rows {
         let row: KeyRow = decode(key::TABLE, value)?;
         inode::put(&mut tx.batch, row.inode(), id, key::split(&row_key)?.1);

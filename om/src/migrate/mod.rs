@@ -43,9 +43,6 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::{LAYOUT, LAYOUT_FLOOR, decode};
 
-/// LIMIT: maximum number of rows that one command converts. The tests' small buckets thus need several commands too.
-const ROWS_MAX: usize = if cfg!(test) { 3 } else { 256 };
-
 /// One conversion. It is repeated until it is done, and changes nothing after that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::Read;
 
-use super::ROWS_MAX;
 use crate::core::CoreError;
 use crate::core::maintenance::purge::next_rows;
 use crate::core::statistics::count::Sign;
@@ -41,7 +40,8 @@ pub(super) fn count(tx: &mut Tx<'_>, id: BucketId) -> Result<(), CoreError> {
     let Some(mut bucket) = bucket::by_id(tx.view, id)? else { return Ok(()) };
     // No key has an empty name, so the first scan skips nothing.
     let after = key::key(id, &bucket.statistics_cursor);
-    let (rows, mut has_more) = next_rows(tx.view, key::TABLE, &key::key(id, b""), &after, ROWS_MAX)?;
+    let (rows, mut has_more) =
+        next_rows(tx.view, key::TABLE, &key::key(id, b""), &after, tx.view.limits.migrated_rows)?;
     let mut directory = (DirectoryId::ROOT, Some(Vec::new()));
     for (row_key, value) in rows {
         if tx.usage_row_count() >= USAGE_ROWS_MAX {

@@ -35,7 +35,12 @@ impl<L: Log> Shared<L> {
                     return Ok(TreeScan::Limited);
                 };
                 // The view has no cache, so that the discarded effects cannot reach one.
-                match check_commit(&settings, &NamespaceView::uncached(view), stamp, dry_run) {
+                match check_commit(
+                    &settings,
+                    &NamespaceView::uncached(view).with_limits(settings.limits),
+                    stamp,
+                    dry_run,
+                ) {
                     Ok(()) => Ok(scan),
                     // The command reports this itself, unless the call is a retry.
                     Err(CoreError::Rejected(error)) if error.code != ErrorCode::PermissionDenied => {

@@ -159,7 +159,7 @@ impl<L: Log> BlockService<L> {
             metrics.location_misses.clone(),
             metrics.locations.clone(),
         );
-        let locations = Arc::new(locations.sized_for(config.store_memory.get()));
+        let locations = Arc::new(locations.sized_for(config.store_memory.get(), config.internal_limits));
         let settings = PoolSettings {
             small_blocks: config.pool_small_blocks,
             large_blocks: config.pool_large_blocks,

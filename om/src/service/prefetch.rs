@@ -34,7 +34,7 @@ const DRY_RUN_SEQUENCE: u64 = 1 << 46;
 /// Returns the stamp of a command that runs against the applied rows, and whose effects are discarded.
 pub(super) const fn dry_run_stamp(now_ms: u64) -> Stamp {
     // The term 0 tells the cache of policies that the rows are committed.
-    Stamp { now_ms, term: 0, sequence: DRY_RUN_SEQUENCE, layout: LAYOUT }
+    Stamp { now_ms, previous_ms: 0, term: 0, sequence: DRY_RUN_SEQUENCE, layout: LAYOUT }
 }
 
 /// The state of the prefetch.
@@ -133,7 +133,9 @@ impl<L: Log> Shared<L> {
         let request = request.clone();
         let stamp = dry_run_stamp(self.now_ms());
         // The view has no cache, so that the discarded effects cannot reach one.
-        let run = move || execute(&settings, &NamespaceView::uncached(&view), stamp, request).map(drop);
+        let run = move || {
+            execute(&settings, &NamespaceView::uncached(&view).with_limits(settings.limits), stamp, request).map(drop)
+        };
         self.prefetcher.reads.run_moved(run).await?.map_err(|error| crate::error::store(&error))
     }
 }

@@ -13,9 +13,9 @@ use super::policy_test::{Lake, at, bytes, get, lake, put, remove, rename, settin
 use super::service_test::{gateway, setup};
 use crate::RangerSource;
 use crate::background::ranger::Service;
-use crate::core::NamespaceView;
-use crate::core::access::{TREE_PATHS_MAX, TreeScan};
+use crate::core::access::TreeScan;
 use crate::core::command::Command;
+use crate::core::{Limits, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
 use crate::tables::{LAYOUT, LAYOUT_FLOOR, ranger};
@@ -337,7 +337,7 @@ async fn what_only_modes_allow_stays_usable_in_a_trash_that_only_a_policy_opens(
 async fn a_directory_in_which_a_deny_may_apply_returns_from_the_trash_if_a_rename_could_move_it() {
     let Bound { lake, .. } = &Bound::new("hdfs", &[allow("bob", RWX, "/"), deny("bob", RWX, "/data/*/payroll")]).await;
     let big = "data/sales/day=20270104";
-    for number in 0..TREE_PATHS_MAX {
+    for number in 0..Limits::SMALL.tree_paths {
         lake.run("bob", put(&format!("{big}/part-{number:05}"))).await.unwrap();
     }
     lake.run("bob", put(".Trash/bob/Current/data/sales/")).await.unwrap();
@@ -405,7 +405,7 @@ async fn a_deny_covers_any_suffix_only_on_entries_without_a_recorded_original() 
 async fn the_names_of_entries_in_the_trash_limit_the_work_of_a_move() {
     let Bound { lake, .. } = &Bound::new("hdfs", &[allow("bob", RWX, "/"), deny("bob", RWX, "/data/*/payroll")]).await;
     let trashed = format!(".Trash/bob/Current/data{}", "/a1800000000000".repeat(20));
-    for number in 0..TREE_PATHS_MAX / 2 {
+    for number in 0..Limits::SMALL.tree_paths / 2 {
         lake.run("bob", put(&format!("{trashed}/{number}"))).await.unwrap();
     }
     let refused = lake.run("bob", rename(&trashed, "data/big")).await.unwrap_err();
@@ -416,7 +416,7 @@ async fn the_names_of_entries_in_the_trash_limit_the_work_of_a_move() {
 async fn a_large_directory_moves_under_an_allow_unless_that_reveals_an_entry() {
     let Bound { lake, .. } = &Bound::new("hdfs", &[allow("bob", RWX, "/open")]).await;
     lake.expect("alice", [(chmod("data", 0o777), true), (chmod("data/b", 0o600), true)]).await;
-    for number in 0..=TREE_PATHS_MAX {
+    for number in 0..=Limits::SMALL.tree_paths {
         lake.run("bob", put(&format!("data/out/{number}"))).await.unwrap();
     }
     let scan = || {
@@ -457,7 +457,7 @@ async fn a_user_lists_restores_and_empties_her_trash_whatever_its_size() {
     let ozone = [&ozone[..], &[allow("bob", "read", "volume"), deny("bob", OZONE_ALL, "data/secret/*")]].concat();
     for (kind, policies) in [("hdfs", &hdfs[..]), ("ozone", &ozone)] {
         let Bound { lake, .. } = &Bound::new(kind, policies).await;
-        let files = (0..=TREE_PATHS_MAX).map(|number| format!("data/sales/big/{number}"));
+        let files = (0..=Limits::SMALL.tree_paths).map(|number| format!("data/sales/big/{number}"));
         for path in files.chain(["user/bob/".to_owned()]) {
             lake.run("root", put(&path)).await.unwrap();
         }

@@ -145,7 +145,7 @@ impl<L: Log> AccessService<L> {
         let mut check = self.read_check(context);
         let checked_read = move || {
             let rows = RecentRows::new(&rows);
-            let view = NamespaceView::cached(&rows, &directories);
+            let view = NamespaceView::cached(&rows, &directories).with_limits(check.settings.limits);
             read(&view, &check.run(&view)?)
         };
         Ok(self.short_reads.run(&*self.shared.env.clock, checked_read).await??)

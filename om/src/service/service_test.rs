@@ -816,6 +816,7 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
         acl_enabled: false,
         public_without_acl: false,
         lease_soft_limit_ms: 60_000,
+        limits: &crate::core::Limits::SMALL,
     };
     let log = LocalLog::new(env.clock.clone(), settings, wakers.clone());
     let shutdown = CancellationToken::new();

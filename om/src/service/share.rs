@@ -28,8 +28,6 @@ use crate::prepare::explain::Probe;
 use crate::tables::identity::{self, IdentityKind};
 use crate::tables::setting;
 
-/// LIMIT: stored users, and groups, that one `ListHolders` examines.
-const NAMES_MAX: usize = if cfg!(test) { 20 } else { 10_000 };
 /// The name of a file that no rule names, and that stands for all such files of a folder.
 const ANY_FILE: &str = "\u{10fffd}";
 
@@ -164,7 +162,7 @@ impl<L: Log> AccessService<L> {
                 list.is_unknown_name = !is_stored(view, &name, is_group)?;
                 return Ok((list, Names::default(), samples));
             }
-            let (mut names, has_more) = Names::stored(view, NAMES_MAX)?;
+            let (mut names, has_more) = Names::stored(view, view.limits.holder_names)?;
             let named = Names::in_rules(view, (source, &bucket), list.path.as_bytes())?;
             for named in [named, std::mem::take(&mut samples.names)] {
                 names.users.extend(named.users.into_iter().filter(|name| !name.is_empty()));

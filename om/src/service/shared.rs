@@ -130,7 +130,8 @@ impl<L: Log> Shared<L> {
         self.log.read_barrier().await?;
         let view = self.log.view();
         let directories = self.directories.clone();
-        let page = run_blocking(move || read(&NamespaceView::cached(&view, &directories)));
+        let limits = self.config.internal_limits;
+        let page = run_blocking(move || read(&NamespaceView::cached(&view, &directories).with_limits(limits)));
         Ok(page.await??)
     }
 
@@ -140,7 +141,9 @@ impl<L: Log> Shared<L> {
         let view = self.log.view();
         let settings = self.config.settings();
         let stamp = dry_run_stamp(self.now_ms());
-        let run = move || check_commit(&settings, &NamespaceView::uncached(&view), stamp, request);
+        let run = move || {
+            check_commit(&settings, &NamespaceView::uncached(&view).with_limits(settings.limits), stamp, request)
+        };
         Ok(run_blocking(run).await??)
     }
 }

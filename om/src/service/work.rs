@@ -353,7 +353,7 @@ impl<L: Log> WorkService<L> {
             let blocks = Vec::new();
             let grants = Vec::new();
             let commit = WorkCommand::Rewrite(RewriteWork { holder, id, generation, replication, blocks, grants });
-            let uncached = NamespaceView::uncached(view);
+            let uncached = NamespaceView::uncached(view).with_limits(view.limits);
             let request = CommandRequest::of_cluster(Command::Work(commit));
             check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), request)?;
             Ok(details)

@@ -21,16 +21,14 @@ use ozone_kvstore::Read;
 
 use super::held::HeldKeys;
 use super::{kafka, message};
-use crate::core::CoreError;
+use crate::core::{CoreError, Limits, NamespaceView};
 use crate::tables::decode;
 use crate::tables::event::{self, DeliveryRow, QueueRow};
 
 /// LIMIT: maximum number of batches in a round.
 pub(super) const BATCHES_MAX: usize = 16;
-/// LIMIT: maximum number of events in a batch.
-pub(super) const EVENTS_MAX: usize = if cfg!(test) { 16 } else { 256 };
-/// LIMIT: maximum number of rows that are read for a batch, including the rows of other partitions.
-pub(super) const SCANNED_MAX: usize = 8 * EVENTS_MAX;
+/// LIMIT: rows that are read for each event that fits in a batch, including the rows of other partitions.
+pub(super) const SCANNED_PER_EVENT: usize = 8;
 /// LIMIT: size of a batch's rows, in bytes, at which no more are added.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The delays between the retries of a failed delivery.
@@ -72,6 +70,8 @@ pub(super) struct Batch {
     pub next: Bytes,
     /// Whether the queue has no rows from `next` on.
     pub is_last: bool,
+    /// The limits under which the batch was read, which also apply to its delivery.
+    pub limits: &'static Limits,
 }
 
 /// The result of an attempt to deliver an event.
@@ -168,7 +168,7 @@ impl Backlog {
     /// every batch before the next round.
     pub fn next_round(
         &mut self,
-        view: &dyn Read,
+        view: &NamespaceView<'_>,
         target: &str,
         partitions: usize,
         now: Duration,
@@ -201,8 +201,15 @@ impl Backlog {
                     Cursor::Lagging { partition } => cursors.lagging[&partition].position.clone(),
                     Cursor::Held => cursors.held.resume(),
                 };
-                let mut batch =
-                    Batch { bucket, queue: queue.clone(), events: Vec::new(), cursor, next, is_last: false };
+                let mut batch = Batch {
+                    bucket,
+                    queue: queue.clone(),
+                    events: Vec::new(),
+                    cursor,
+                    next,
+                    is_last: false,
+                    limits: view.limits,
+                };
                 batch.read(view, &queue_key, partitions, cursors)?;
                 if cursor != Cursor::Main || batch.next != cursors.main {
                     round.batches.push(batch);
@@ -229,7 +236,7 @@ impl Backlog {
         };
         let results = || batch.events.iter().zip(outcomes);
         for (event, _) in results().filter(|(_, outcome)| matches!(outcome, Outcome::Rejected(_))) {
-            held.hold(event, now);
+            held.hold(event, now, batch.limits.held_keys);
         }
         if outcomes.contains(&Outcome::Delivered) {
             previous_backoff = Duration::ZERO;
@@ -274,19 +281,19 @@ impl Batch {
     /// Reads the events of the batch's cursor from the position `next`, and advances that position.
     fn read(
         &mut self,
-        view: &dyn Read,
+        view: &NamespaceView<'_>,
         queue_key: &[u8],
         partitions: usize,
         cursors: &Cursors,
     ) -> Result<(), CoreError> {
         let mut rows = view.scan_prefix(event::DELIVERIES, queue_key, Bound::Included(&self.next[..]))?;
         let mut bytes = 0;
-        for _ in 0..SCANNED_MAX {
+        for _ in 0..SCANNED_PER_EVENT * view.limits.batch_events {
             let Some(entry) = rows.next() else {
                 self.is_last = true;
                 break;
             };
-            if self.events.len() == EVENTS_MAX || bytes >= BATCH_BYTES_MAX {
+            if self.events.len() == view.limits.batch_events || bytes >= BATCH_BYTES_MAX {
                 break;
             }
             let (row_key, value) = entry?;

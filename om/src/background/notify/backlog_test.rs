@@ -7,11 +7,14 @@ use ozone_common::Error;
 use ozone_common::env::{Rng, SeededRng};
 use ozone_common::id::BucketId;
 
-use super::backlog::{BACKOFF, BATCHES_MAX, EVENT_TTL_MS, EVENTS_MAX, SCANNED_MAX};
+use super::backlog::{BACKOFF, BATCHES_MAX, EVENT_TTL_MS, SCANNED_PER_EVENT};
 use super::backlog::{Backlog, Outcome, QueuedEvent, Settled};
-use super::held::HELD_KEYS_MAX;
 use super::kafka;
 use super::test_support::{Queues, TARGET};
+use crate::core::{Limits, NamespaceView};
+
+/// The rows that are read for one batch.
+const SCANNED: usize = SCANNED_PER_EVENT * Limits::SMALL.batch_events;
 
 fn failure() -> Outcome {
     Outcome::Failed(Error::internal("down"))
@@ -26,8 +29,10 @@ fn run_round(
     (partitions, now): (usize, Duration),
     mut outcome_of: impl FnMut(BucketId, &QueuedEvent) -> Outcome,
 ) -> Option<(Vec<Delivery>, usize)> {
-    let batches = backlog.next_round(&queues.store, TARGET, partitions, now).unwrap().batches;
-    assert!(batches.len() <= BATCHES_MAX && batches.iter().all(|batch| batch.events.len() <= EVENTS_MAX));
+    let batches = backlog.next_round(&NamespaceView::uncached(&queues.store), TARGET, partitions, now).unwrap().batches;
+    assert!(
+        batches.len() <= BATCHES_MAX && batches.iter().all(|batch| batch.events.len() <= Limits::SMALL.batch_events)
+    );
     let (mut accepted, mut expired_count) = (Vec::new(), 0);
     for batch in &batches {
         let (mut stopped, mut rejected, mut outcomes) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
@@ -97,7 +102,7 @@ fn a_failing_partition_with_a_long_backlog_delays_no_other_partition_or_bucket()
     // The keys of bucket 1 start with `bucket1/`.
     let partition_of = |key: &str| kafka::partition_of(format!("bucket1/{key}").as_bytes(), 2);
     let key_in = |partition| (0..).map(|n| format!("k{n}")).find(|key| partition_of(key) == partition).unwrap();
-    (0..3 * SCANNED_MAX).for_each(|_| queues.add(1, &key_in(0)));
+    (0..3 * SCANNED).for_each(|_| queues.add(1, &key_in(0)));
     queues.add(1, &key_in(1));
     (0..10).for_each(|number| queues.add(2, &format!("k{number}")));
     let outcome_of = |bucket, event: &QueuedEvent| match (bucket, event.partition) {
@@ -109,22 +114,22 @@ fn a_failing_partition_with_a_long_backlog_delays_no_other_partition_or_bucket()
         accepted += events.len();
     }
     assert_eq!(accepted, 11);
-    let round = backlog.next_round(&queues.store, TARGET, 2, Duration::ZERO).unwrap();
-    assert_eq!((round.queued, round.retry_in), (3 * SCANNED_MAX as u64, Some(BACKOFF.initial)));
+    let round = backlog.next_round(&NamespaceView::uncached(&queues.store), TARGET, 2, Duration::ZERO).unwrap();
+    assert_eq!((round.queued, round.retry_in), (3 * SCANNED as u64, Some(BACKOFF.initial)));
 }
 
 #[test]
 fn drops_events_only_if_they_are_old_and_the_target_keeps_failing() {
     for (start_ms, expected) in [(0, None), (EVENT_TTL_MS, Some(123))] {
         let (mut backlog, mut queues) = (Backlog::default(), Queues::new());
-        (0..3 * EVENTS_MAX).for_each(|_| queues.add(1, "k"));
+        (0..3 * Limits::SMALL.batch_events).for_each(|_| queues.add(1, "k"));
         let emptied_after = (0..300).find(|second| {
             let time = (1, Duration::from_millis(start_ms + second * 1000));
             let mut expired = 0;
             while let Some((_, count)) = run_round((&mut backlog, &mut queues), time, |_, _| failure()) {
                 expired += count;
             }
-            expired == 3 * EVENTS_MAX
+            expired == 3 * Limits::SMALL.batch_events
         });
         assert_eq!(emptied_after, expected);
     }
@@ -152,11 +157,11 @@ fn run_rejecting(backlog: &mut Backlog, queues: &mut Queues, now: Duration) -> (
 #[test]
 fn rejected_events_delay_no_other_key_and_are_retried_until_they_expire() {
     let (mut backlog, mut queues) = (Backlog::default(), Queues::new());
-    for number in 0..2 * SCANNED_MAX {
+    for number in 0..2 * SCANNED {
         queues.add(1, &format!("bad{}", number % 3));
         queues.add(1, &format!("k{number}"));
     }
-    assert_eq!(run_rejecting(&mut backlog, &mut queues, Duration::ZERO), (2 * SCANNED_MAX, 3, 0));
+    assert_eq!(run_rejecting(&mut backlog, &mut queues, Duration::ZERO), (2 * SCANNED, 3, 0));
     let mut retries = 0;
     for second in 1..600 {
         queues.add(1, "k");
@@ -167,12 +172,12 @@ fn rejected_events_delay_no_other_key_and_are_retried_until_they_expire() {
     assert!((3 * 10..=3 * 15).contains(&retries), "each key is retried about once a minute: {retries}");
     let a_day_later = |second| Duration::from_millis(EVENT_TTL_MS) + Duration::from_secs(second);
     let expired = (0..120).map(|second| run_rejecting(&mut backlog, &mut queues, a_day_later(second)).2);
-    assert_eq!(expired.sum::<usize>(), 2 * SCANNED_MAX);
+    assert_eq!(expired.sum::<usize>(), 2 * SCANNED);
 }
 
 #[test]
 fn beyond_the_limit_of_held_keys_a_rejection_delays_the_queue() {
-    for (keys, expected) in [(HELD_KEYS_MAX, 1), (HELD_KEYS_MAX + 1, 0)] {
+    for (keys, expected) in [(Limits::SMALL.held_keys, 1), (Limits::SMALL.held_keys + 1, 0)] {
         let (mut backlog, mut queues) = (Backlog::default(), Queues::new());
         (0..keys).for_each(|number| queues.add(1, &format!("bad{number}")));
         assert_eq!(run_rejecting(&mut backlog, &mut queues, Duration::ZERO), (0, keys, 0));

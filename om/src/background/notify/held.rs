@@ -12,9 +12,6 @@ use bytes::Bytes;
 
 use super::backlog::{BACKOFF, Batch, Outcome, QueuedEvent, Settled};
 
-/// LIMIT: maximum number of held keys in a queue. Beyond it, a rejection delays the queue like any other failure.
-pub(super) const HELD_KEYS_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
-
 /// The held keys of one queue.
 #[derive(Default)]
 pub(super) struct HeldKeys {
@@ -35,13 +32,13 @@ fn hash(event: &QueuedEvent) -> u64 {
 }
 
 impl HeldKeys {
-    /// Holds the key of a rejected event, unless [`HELD_KEYS_MAX`] keys are held.
-    pub fn hold(&mut self, event: &QueuedEvent, now: Duration) {
+    /// Holds the key of a rejected event, unless `keys_max` keys are held.
+    pub fn hold(&mut self, event: &QueuedEvent, now: Duration, keys_max: usize) {
         if self.keys.is_empty() {
             self.retry_at = now + BACKOFF.initial;
             self.backoff = BACKOFF.initial;
         }
-        if self.keys.len() < HELD_KEYS_MAX {
+        if self.keys.len() < keys_max {
             // The current pass may be beyond the event already.
             self.keys.insert(hash(event), self.position.is_some());
         }

@@ -24,8 +24,6 @@ use super::message;
 use super::settings::{KafkaTopic, Mechanism};
 use crate::tables::event::QueueRow;
 
-/// LIMIT: size of the records in a request, in bytes, at which no more are added. Brokers accept 1 MiB by default.
-const REQUEST_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
 /// Interval at which the topic's metadata and the credential files are read again. They are also read after a failure.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The client's own retries, which only replace a broken connection. Longer retries would delay the other partitions.
@@ -123,7 +121,7 @@ impl Producer {
             for (batch, outcomes) in batches.iter().zip(&mut outcomes) {
                 for (event, outcome) in batch.events.iter().zip(outcomes) {
                     let (records, outcomes) = by_partition.entry(event.partition).or_default();
-                    records.push(record(&batch.queue, event), batch.isolates_events());
+                    records.push(record(&batch.queue, event), batch);
                     outcomes.push(outcome);
                 }
             }
@@ -264,7 +262,7 @@ fn is_rejection(error: &client::error::Error) -> bool {
     matches!(protocol_error, InvalidRecord | InvalidTimestamp | MessageTooLarge | RecordListTooLarge)
 }
 
-/// The records for one partition, divided into requests of about [`REQUEST_BYTES_MAX`] bytes.
+/// The records for one partition, divided into requests of about `Limits::kafka_request_bytes`.
 #[derive(Default)]
 struct Requests {
     all: Vec<Vec<Record>>,
@@ -273,13 +271,14 @@ struct Requests {
 }
 
 impl Requests {
-    fn push(&mut self, record: Record, is_isolated: bool) {
-        let size = if is_isolated { REQUEST_BYTES_MAX } else { record.approximate_size() };
+    fn push(&mut self, record: Record, batch: &Batch) {
+        let (is_isolated, bytes_max) = (batch.isolates_events(), batch.limits.kafka_request_bytes);
+        let size = if is_isolated { bytes_max } else { record.approximate_size() };
         match self.all.last_mut().filter(|_| self.free_bytes > 0 && !is_isolated) {
             Some(request) => request.push(record),
             None => {
                 self.all.push(vec![record]);
-                self.free_bytes = REQUEST_BYTES_MAX;
+                self.free_bytes = bytes_max;
             }
         }
         self.free_bytes = self.free_bytes.saturating_sub(size);

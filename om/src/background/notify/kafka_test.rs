@@ -14,6 +14,7 @@ use super::backlog::{Backlog, Outcome};
 use super::kafka::{Producer, murmur2, parse, partition_of};
 use super::settings::{KafkaTopic, Mechanism};
 use super::test_support::{Queues, TARGET};
+use crate::core::NamespaceView;
 
 const PARTITIONS: usize = 3;
 const PRODUCE: i16 = 0;
@@ -168,7 +169,10 @@ async fn a_record_that_the_broker_refuses_is_the_only_one_left() {
     queues.add(1, "large");
     (0..30).for_each(|number| queues.add(1, &format!("k{number}")));
     for now in (0..12).map(Duration::from_secs) {
-        let batches = backlog.next_round(&queues.store, TARGET, producer.partition_count(), now).unwrap().batches;
+        let batches = backlog
+            .next_round(&NamespaceView::uncached(&queues.store), TARGET, producer.partition_count(), now)
+            .unwrap()
+            .batches;
         for (batch, outcomes) in batches.iter().zip(producer.send(&batches, &env).await.unwrap()) {
             queues.remove(backlog.settle(batch, &outcomes, now, 0).delivered);
         }

@@ -47,7 +47,8 @@ impl Queues {
     }
 
     pub fn remove(&mut self, rows: Vec<Bytes>) {
-        let stamp = Stamp { now_ms: 0, term: 1, sequence: self.sequence, layout: crate::tables::LAYOUT };
+        let stamp =
+            Stamp { now_ms: 0, previous_ms: 0, term: 1, sequence: self.sequence, layout: crate::tables::LAYOUT };
         let view = NamespaceView::uncached(&self.store);
         let effects = execute(&Config::default().settings(), &view, stamp, Command::RemoveEvents { rows }).unwrap();
         self.store.write(&effects.rows).unwrap();
@@ -55,7 +56,10 @@ impl Queues {
 
     /// Returns the batches of a first round.
     pub fn batches(&self, partitions: usize) -> Vec<Batch> {
-        Backlog::default().next_round(&self.store, TARGET, partitions, Duration::ZERO).unwrap().batches
+        Backlog::default()
+            .next_round(&NamespaceView::uncached(&self.store), TARGET, partitions, Duration::ZERO)
+            .unwrap()
+            .batches
     }
 }
 

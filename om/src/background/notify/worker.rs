@@ -13,8 +13,8 @@ use ozone_rpc::background::Task;
 use super::backlog::{Backlog, Batch, Outcome, Round, Settled};
 use super::{accepts_volume, kafka, report_dropped, scan, webhook};
 use crate::background::Step;
-use crate::core::DropReason;
 use crate::core::command::Command;
+use crate::core::{DropReason, NamespaceView};
 use crate::log::Log;
 use crate::service::{AccessService, Shared};
 
@@ -74,8 +74,12 @@ impl Worker {
         let view = service.shared.log.view();
         let target = self.target.clone();
         let now = service.shared.env.clock.boot();
-        let (Round { batches, queued, retry_in }, mut backlog) =
-            scan(move || Ok((backlog.next_round(&view, &target, partitions, now)?, backlog))).await?;
+        let limits = service.shared.config.internal_limits;
+        let (Round { batches, queued, retry_in }, mut backlog) = scan(move || {
+            let view = NamespaceView::uncached(&view).with_limits(limits);
+            Ok((backlog.next_round(&view, &target, partitions, now)?, backlog))
+        })
+        .await?;
         self.queued.set(queued as f64);
         let step = match retry_in {
             _ if !batches.is_empty() => Step::Again,

@@ -24,8 +24,7 @@ use ozone_iceberg::{StoredTable, TableName};
 
 use super::policy::{Need, Outcome, Target};
 use super::{
-    Caller, Destination, Extent, Operation, Question, RequiredAccess, Rule, TREE_PATHS_MAX, Trail, TreeScan, check_as,
-    check_work,
+    Caller, Destination, Extent, Operation, Question, RequiredAccess, Rule, Trail, TreeScan, check_as, check_work,
 };
 use crate::core::buckets::link;
 use crate::core::command::{AclTarget, Address};
@@ -40,8 +39,6 @@ use crate::tables::{usage, value};
 
 /// The cost of one check in a location, in examined entries.
 const CHECK_COST: usize = 100;
-/// LIMIT: entries that one request examines for its tables, which is enough for any single table.
-const COST_MAX: usize = (StoredTable::LOCATIONS_MAX + 1) * (TREE_PATHS_MAX + 2 * CHECK_COST);
 /// A file that stands for the next commit.
 const NEXT_FILE: &str = "metadata/next.metadata.json";
 
@@ -94,7 +91,9 @@ pub(super) fn check(
         address,
         name: source.as_ref().unwrap_or(address).bucket.as_str(),
         bucket: &bucket,
-        budget: COST_MAX / caller.policies.items_with(contains).max(1),
+        // LIMIT: entries that one request examines for its tables, which is enough for any single table.
+        budget: (StoredTable::LOCATIONS_MAX + 1) * (view.limits.tree_paths + 2 * CHECK_COST)
+            / caller.policies.items_with(contains).max(1),
         trail: Trail::default(),
     };
     let checked = changes().try_for_each(|(required, (_, path))| warehouse.check_change(required, path));
@@ -124,7 +123,7 @@ struct Warehouse<'a> {
     /// The bucket's name in locations.
     name: &'a str,
     bucket: &'a BucketRow,
-    /// The rest of [`COST_MAX`].
+    /// The entries that the request may still examine.
     budget: usize,
     /// Has the rule of the latest check.
     trail: Trail,
@@ -245,17 +244,17 @@ impl Warehouse<'_> {
             let id = top.as_ref().and_then(KeyRow::directory_id);
             let contents = id.map(|id| usage::get(self.view, BucketId(self.bucket.id), id)).transpose()?;
             let entries = contents.map_or(0, |it| it.keys + it.directories) as usize;
-            if entries > TREE_PATHS_MAX && self.question.extent == Extent::Limited {
+            if entries > self.view.limits.tree_paths && self.question.extent == Extent::Limited {
                 return Ok(self.caller.has_checked_tables);
             }
-            if !self.spend(CHECK_COST + entries.min(TREE_PATHS_MAX)) {
+            if !self.spend(CHECK_COST + entries.min(self.view.limits.tree_paths)) {
                 return Ok(false);
             }
             let need = (Action::DeleteObject, Target::Tree(path.to_shared()));
             let caller = self.check_request(need, &path, Right::Delete, Operation::Delete)?;
             if let Some(top) = top {
                 // A permanent delete reads nothing from the stamp.
-                let stamp = Stamp { now_ms: 0, term: self.question.term, sequence: 0, layout: 0 };
+                let stamp = Stamp { now_ms: 0, previous_ms: 0, term: self.question.term, sequence: 0, layout: 0 };
                 let tx = Tx::new(self.settings, self.view, stamp, caller);
                 tx.check_contents((self.address, self.bucket, &path), &top, Destination::Nowhere)?;
             }

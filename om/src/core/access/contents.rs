@@ -28,13 +28,10 @@ use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 use crate::tables::usage;
 
-/// LIMIT: entries of its directory that one rename or recursive delete examines, for each permission.
-pub(crate) const TREE_PATHS_MAX: usize = if cfg!(test) { 100 } else { 50_000 };
-
 /// How a move checks the entries of its directory against Ranger's policies.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum TreeScan {
-    /// It refuses a directory with more than [`TREE_PATHS_MAX`] entries to check.
+    /// It refuses a directory with more than `Limits::tree_paths` entries to check.
     #[default]
     Limited,
     /// It checks them all. That is for a dry run on a blocking thread.
@@ -74,7 +71,7 @@ impl TreeScan {
     fn if_large(view: &NamespaceView<'_>, bucket: &BucketRow, row: &KeyRow) -> Result<Option<Self>, CoreError> {
         let Some(directory) = row.directory_id() else { return Ok(None) };
         let contents = usage::get(view, BucketId(bucket.id), directory)?;
-        let is_large = contents.keys + contents.directories > TREE_PATHS_MAX as u64;
+        let is_large = contents.keys + contents.directories > view.limits.tree_paths as u64;
         Ok(is_large.then_some(Self::Done { directory: directory.get(), last_arrival: contents.last_arrival }))
     }
 }
@@ -162,7 +159,7 @@ impl Tx<'_> {
         };
         let mut walk = Walk::from(view, bucket, Bound::Excluded(&from[..]), None)?;
         let mut row = top.clone();
-        for _ in 0..=TREE_PATHS_MAX {
+        for _ in 0..=self.view.limits.tree_paths {
             let wanted = if row.is_directory() { READ | EXECUTE } else { READ };
             if !permissions.modes_allow(&row, wanted) && !permissions.inode(&row).is_owned_by(caller) {
                 break;
@@ -174,8 +171,8 @@ impl Tx<'_> {
         }
         let text = format!(
             "user `{}` may not rename `{address}/{path}`: a grant covers the new path, and the user cannot read all \
-             of its entries, or there are more than {TREE_PATHS_MAX}",
-            caller.user
+             of its entries, or there are more than {}",
+            caller.user, self.view.limits.tree_paths
         );
         Err(Error::new(ErrorCode::PermissionDenied, text).into())
     }
@@ -347,7 +344,7 @@ impl Tx<'_> {
             return Ok(());
         }
         let mut walk = Walk::from(view, bucket, Bound::Excluded(&from[..]), None)?;
-        for _ in 0..=TREE_PATHS_MAX {
+        for _ in 0..=self.view.limits.tree_paths {
             let Some((entry, row)) = walk.next()? else { return Ok(()) };
             let Some(rest) = entry.strip_prefix(&from[..]) else { return Ok(()) };
             if is_revealed(&row)? {
@@ -370,8 +367,9 @@ impl Tx<'_> {
             }
         }
         Err(refusal(&format!(
-            "its entries need permissions of their own, and it has more than {TREE_PATHS_MAX}; process its \
-             subdirectories separately"
+            "its entries need permissions of their own, and it has more than {}; process its \
+             subdirectories separately",
+            self.view.limits.tree_paths
         )))
     }
 }

@@ -3,15 +3,14 @@
 use ozone_common::ErrorCode;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::subtree::COMMAND_ENTRIES_MAX;
 use super::test_support::{OWNER, TestBucket, bucket_address, bytes, no_change, request, user};
 use super::{Extent, check, hide_attributes};
-use crate::core::CoreError;
 use crate::core::command::*;
 use crate::core::directories::stat;
 use crate::core::queries::list;
 use crate::core::snapshots::diff;
 use crate::core::test_support::{address, bucket, name, put};
+use crate::core::{CoreError, Limits};
 use crate::prepare::operations::required_access;
 
 /// Returns a bucket with the object `objects/o`, and with alice's files `public/f` and `private/f`.
@@ -245,7 +244,9 @@ fn trash_is_private_and_needs_permission_to_delete() {
 
 #[test]
 fn command_examines_a_limited_number_of_entries() {
-    for (files, is_seen_by_command) in [(COMMAND_ENTRIES_MAX - 2, true), (COMMAND_ENTRIES_MAX, false)] {
+    for (files, is_seen_by_command) in
+        [(Limits::SMALL.command_entries - 2, true), (Limits::SMALL.command_entries, false)]
+    {
         let mut test = TestBucket::new(1);
         (0..files).for_each(|index| test.add(&format!("tree/{index}")));
         test.add("tree/locked/f");

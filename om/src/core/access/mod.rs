@@ -55,8 +55,8 @@ use ozone_common::Error;
 use ozone_ranger::Kind;
 
 pub use self::caller::{Caller, Member, Origin, RuleNote};
+pub(crate) use self::contents::Destination;
 pub use self::contents::TreeScan;
-pub(crate) use self::contents::{Destination, TREE_PATHS_MAX};
 pub(crate) use self::job::check_work;
 pub(crate) use self::mode::{EXECUTE, READ, WRITE};
 use self::policy::Outcome;

@@ -31,7 +31,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Place;
 use ozone_kvstore::Read;
 
-use super::{Caller, Member, RequiredAccess, TREE_PATHS_MAX, share};
+use super::{Caller, Member, RequiredAccess, share};
 use crate::core::buckets::{controls, link};
 use crate::core::command::{AclTarget, Address, VersionId};
 use crate::core::directories::original;
@@ -372,7 +372,7 @@ pub(crate) fn refuses_below(
     let start = acl::key(BucketId(bucket.id), directory);
     for (index, entry) in view.scan_prefix(acl::TABLE, &start, Bound::Unbounded)?.enumerate() {
         let row: PrefixRow = decode(acl::TABLE, entry?.1)?;
-        if index == TREE_PATHS_MAX || !has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)? {
+        if index == view.limits.tree_paths || !has_permission_in(view, bucket, caller, (&row.owner, &row.acl), right)? {
             return Ok(true);
         }
     }

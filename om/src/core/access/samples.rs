@@ -15,8 +15,6 @@ use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{AttributesRow, KeyRow};
 
-/// LIMIT: entries below a folder that [`Samples::below`] reads.
-const WALKED_MAX: usize = if cfg!(test) { 20 } else { 100_000 };
 /// LIMIT: samples that stand for the entries with the same permissions.
 const KINDS_MAX: usize = 256;
 
@@ -42,7 +40,7 @@ impl Samples {
         // The directories on the way to the current entry, each with the permissions that occur down to it.
         let mut above: Vec<(Bytes, BTreeSet<usize>)> = Vec::new();
         let mut walk = Walk::from(view, bucket, Bound::Excluded(folder), None)?;
-        for _ in 0..=WALKED_MAX {
+        for _ in 0..=view.limits.sampled_entries {
             let Some((path, row)) = walk.next()?.filter(|(path, _)| path.starts_with(folder)) else {
                 return Ok(samples);
             };

@@ -19,10 +19,6 @@ use crate::core::{CoreError, NamespaceView};
 use crate::tables::key::KeyRow;
 use crate::tables::usage;
 
-/// LIMIT: maximum number of entries that a command examines. Entries beyond it are checked only by the service, just
-/// before the command.
-pub(super) const COMMAND_ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 4_096 };
-
 /// The access to a directory tree.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TreeAccess {
@@ -70,7 +66,7 @@ impl Permissions<'_> {
     ) -> Result<(), CoreError> {
         let Some(top) = resolved.entry.as_ref().filter(|row| row.is_directory()) else { return Ok(()) };
         let bucket = BucketId(self.bucket.id);
-        let mut budget = if extent == Extent::Limited { COMMAND_ENTRIES_MAX } else { usize::MAX };
+        let mut budget = if extent == Extent::Limited { view.limits.command_entries } else { usize::MAX };
         // Holds one scan per level, so that the memory does not depend on the number of subdirectories.
         let mut levels = Vec::new();
         let mut next = Some((resolved.display_entry(), top.clone(), self.is_barred));

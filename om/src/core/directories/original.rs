@@ -21,7 +21,6 @@ use super::children;
 use super::path::{
     Directory, Entry, EntryLocation, Path, child_row_name, entry_path, find, innermost, resolve_directories,
 };
-use crate::core::access::TREE_PATHS_MAX;
 use crate::core::command::{Address, Caller};
 use crate::core::snapshots::history::{AsOf, row_at};
 use crate::core::snapshots::snapshot;
@@ -286,7 +285,7 @@ fn record_trashes(tx: &mut Tx<'_>, bucket: BucketId, source: &Entry, to: &[u8]) 
     if source.row.is_subdirectory() && may_contain_trash(to) {
         pending.push((source.location.clone(), source.row.clone(), to.to_vec()));
     }
-    let mut budget = TREE_PATHS_MAX;
+    let mut budget = tx.view.limits.tree_paths;
     while let Some((EntryLocation { name, mut ancestors }, row, path)) = pending.pop() {
         let id = DirectoryId(row.directory);
         let trash = [&path[..], b".Trash/"].concat();
@@ -295,7 +294,7 @@ fn record_trashes(tx: &mut Tx<'_>, bucket: BucketId, source: &Entry, to: &[u8]) 
             false => children::page(tx.view, (bucket, id), b"", budget, None)?,
         };
         if page.truncated {
-            let (to, max) = (String::from_utf8_lossy(to), TREE_PATHS_MAX);
+            let (to, max) = (String::from_utf8_lossy(to), tx.view.limits.tree_paths);
             let text = format!("`{to}` would have over {max} homes, trashes and checkpoints; move them separately");
             return Err(Error::invalid(text).into());
         }

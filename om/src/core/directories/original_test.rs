@@ -7,7 +7,7 @@ use ozone_iam::{Original, TrashPath};
 use ozone_proto::om::v1 as om;
 
 use super::original;
-use crate::core::access::TREE_PATHS_MAX;
+use crate::core::Limits;
 use crate::core::command::{Address, Command, Layout, Rename};
 use crate::core::find_bucket;
 use crate::core::queries::list;
@@ -199,7 +199,7 @@ fn a_move_brings_a_limited_number_of_checkpoints() {
         let rename = Rename::unconditional(lake.address.clone(), name(from), name(to), false);
         lake.fixture.run(Command::Rename(rename)).err()
     };
-    (0..TREE_PATHS_MAX).for_each(|number| lake.put(&format!("d/{number}/")));
+    (0..Limits::SMALL.tree_paths).for_each(|number| lake.put(&format!("d/{number}/")));
     assert_eq!([rename(&mut lake, b"d", b".Trash"), rename(&mut lake, b".Trash", b"d")], [None, None]);
     lake.put("d/more/");
     assert_eq!(rename(&mut lake, b"d", b".Trash"), Some(ErrorCode::InvalidArgument));

@@ -11,7 +11,7 @@ use super::*;
 use crate::core::command::*;
 use crate::core::queries::list;
 use crate::core::test_support::{CoreFixture, address, bucket, client, delete, directory, name, put, seeds};
-use crate::core::{find_bucket, invariants};
+use crate::core::{Limits, find_bucket, invariants};
 use crate::tables::decode;
 use crate::tables::event::DeliveryRow;
 
@@ -282,7 +282,7 @@ fn replaying_the_events_reproduces_the_listing() {
 #[test]
 fn a_full_queue_drops_new_events_only_for_its_own_target() {
     let mut test = Test::new(1, Layout::ObjectStore, &[("hook", ""), ("down", "")]);
-    let keys: Vec<String> = (0..QUEUED_EVENTS_MAX + 2).map(|number| format!("k{number}")).collect();
+    let keys: Vec<String> = (0..Limits::SMALL.queued_events + 2).map(|number| format!("k{number}")).collect();
     test.fill(&keys.iter().map(String::as_str).collect::<Vec<_>>());
     let first = test.rows(event::DELIVERIES, b"")[0].0.clone();
     for _ in 0..2 {
@@ -290,13 +290,17 @@ fn a_full_queue_drops_new_events_only_for_its_own_target() {
     }
     test.fill(&["last"]);
     let queued: Vec<_> = test.take("down").into_iter().map(|event| event.key).collect();
-    assert_eq!(queued, [&keys[1..QUEUED_EVENTS_MAX as usize], &["last".to_owned()]].concat());
+    assert_eq!(queued, [&keys[1..Limits::SMALL.queued_events as usize], &["last".to_owned()]].concat());
     assert_eq!(test.rows(event::QUEUES, b""), []);
 
     for key in &keys {
         test.fixture.run(test.put(key, "x")).unwrap();
     }
-    assert_eq!(test.rows(event::TABLE, b"").len() as u64, QUEUED_EVENTS_MAX, "undispatched events are bounded too");
+    assert_eq!(
+        test.rows(event::TABLE, b"").len() as u64,
+        Limits::SMALL.queued_events,
+        "undispatched events are bounded too"
+    );
 }
 
 #[test]

@@ -27,14 +27,6 @@ use crate::tables::event::{self, EventRow, EventType};
 use crate::tables::key::KeyRow;
 use crate::tables::{encode, usage};
 
-/// LIMIT: maximum number of events that wait in a bucket's queue for one target, or for their dispatch. An event takes
-/// about 300 bytes. While a queue is full, new events are dropped, so that the queued events have no gaps.
-const QUEUED_EVENTS_MAX: u64 = if cfg!(test) { 20 } else { 1_000_000 };
-/// LIMIT: maximum number of entries in a renamed or deleted directory for which each entry gets its own events.
-const DIRECTORY_ENTRIES_MAX: u64 = if cfg!(test) { 4 } else { 1000 };
-/// LIMIT: maximum total length of the paths of these entries, in bytes.
-const DIRECTORY_PATH_BYTES_MAX: usize = if cfg!(test) { 1000 } else { 1 << 20 };
-
 /// The reason why an event will never be delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DropReason {
@@ -93,7 +85,7 @@ impl Tx<'_> {
         }
         let id = BucketId(bucket.id);
         let usage = self.usage(id, DirectoryId::ROOT)?;
-        if usage.events >= QUEUED_EVENTS_MAX {
+        if usage.events >= self.view.limits.queued_events {
             self.hints.push(Hint::EventsDropped { bucket: id, count: 1, reason: DropReason::QueueFull });
             return Ok(());
         }
@@ -230,7 +222,7 @@ impl Tx<'_> {
     ) -> Result<Option<Vec<(Bytes, KeyRow)>>, CoreError> {
         let usage = usage::get(self.view, BucketId(bucket.id), DirectoryId(directory.directory))?;
         let count = usage.keys.saturating_add(usage.directories);
-        if count > DIRECTORY_ENTRIES_MAX {
+        if count > self.view.limits.event_directory_entries {
             return Ok(None);
         }
         let mut walk = Walk::from(self.view, bucket, Bound::Excluded(key), None)?;
@@ -240,7 +232,7 @@ impl Tx<'_> {
             let Some((path, row)) = walk.next()?.filter(|(path, _)| path.starts_with(key)) else { break };
             let relative = path.slice(key.len()..);
             path_bytes += prefix_length + relative.len();
-            if path_bytes > DIRECTORY_PATH_BYTES_MAX {
+            if path_bytes > self.view.limits.event_directory_path_bytes {
                 return Ok(None);
             }
             if !row.implicit {

@@ -12,15 +12,12 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{SettingKind, om_response::Op};
 
-use super::{DropReason, QUEUED_EVENTS_MAX, rules};
+use super::{DropReason, rules};
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::event::{self, DeliveryRow, EventRow, QueueRow};
 use crate::tables::{self, decode, encode, setting};
-
-/// LIMIT: maximum number of events that one command dispatches.
-const DISPATCH_MAX: usize = if cfg!(test) { 16 } else { 4096 };
 
 /// Moves a bucket's oldest events to the queue of each target whose rule selects them. Events that no rule selects are
 /// discarded.
@@ -33,7 +30,11 @@ pub(crate) fn dispatch(tx: &mut Tx<'_>, id: BucketId) -> Result<Op, CoreError> {
     let mut queues: BTreeMap<Vec<u8>, QueueRow> = BTreeMap::new();
     let mut dispatched = 0;
     let mut dropped = 0;
-    for entry in tx.view.scan_prefix(event::TABLE, &id.get().to_be_bytes(), Bound::Unbounded)?.take(DISPATCH_MAX) {
+    for entry in tx
+        .view
+        .scan_prefix(event::TABLE, &id.get().to_be_bytes(), Bound::Unbounded)?
+        .take(tx.view.limits.dispatched_events)
+    {
         if tx.is_full() {
             break;
         }
@@ -51,7 +52,7 @@ pub(crate) fn dispatch(tx: &mut Tx<'_>, id: BucketId) -> Result<Op, CoreError> {
                     entry.insert(stored.unwrap_or_else(empty))
                 }
             };
-            if queue.length >= QUEUED_EVENTS_MAX {
+            if queue.length >= tx.view.limits.queued_events {
                 dropped += 1;
                 continue;
             }

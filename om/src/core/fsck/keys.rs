@@ -10,9 +10,9 @@ use ozone_proto::om::v1::{AffectedKey, AffectedKeyList, BlockState, BucketAddres
 use prost::Message;
 
 use super::{Ancestry, rows};
-use crate::core::CoreError;
 use crate::core::queries::list::scan_from;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow, Slice};
 use crate::tables::part::{self, PartRow};
@@ -21,8 +21,6 @@ use crate::tables::snapshot::{self, Scope};
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, split_u64, upload};
 
-/// LIMIT: rows that one page reads, apart from those of its last key.
-const ROWS_MAX: usize = if cfg!(test) { 5 } else { 200_000 };
 /// LIMIT: bytes of the keys in one page, apart from its last key.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 /// LIMIT: snapshots that are named for one key.
@@ -49,7 +47,7 @@ const SOURCES: [(Source, ozone_kvstore::Table); 4] = [
 /// Returns the page after `cursor` of the keys that have a block for which `state` returns a state, in `bucket`
 /// or in all.
 pub(crate) fn page(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     bucket: Option<BucketId>,
     cursor: &[u8],
     state: &dyn Fn(BlockId) -> Option<BlockState>,
@@ -71,7 +69,7 @@ pub(crate) fn page(
                 bytes += key.encoded_len();
                 keys.push(key);
             }
-            if scan.rows_read >= ROWS_MAX || bytes >= PAGE_BYTES_MAX {
+            if scan.rows_read >= view.limits.fsck_page_rows || bytes >= PAGE_BYTES_MAX {
                 let cursor = [&[index as u8][..], &row_key[..]].concat().into();
                 return Ok(AffectedKeyList { keys, cursor, rows_searched: scan.rows_read as u64 });
             }

@@ -13,6 +13,7 @@ use ozone_kvstore::{Read, Result};
 use ozone_proto::om::v1::FsckCounter;
 
 use super::{Ancestry, count_rows, rows};
+use crate::core::NamespaceView;
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
@@ -23,9 +24,6 @@ use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, SIZE_CLASSES, UsageRow};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::{event, split_u64};
-
-/// LIMIT: corrections of each sign that one check keeps.
-pub(crate) const CORRECTIONS_MAX: usize = if cfg!(test) { 100 } else { 100_000 };
 
 /// A counter of a [`UsageRow`]: one of [`FIELDS`] or, after them, a class of the histogram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -133,7 +131,7 @@ impl UsageErrors {
     /// `view` must be a snapshot.
     pub fn check_bucket(
         &mut self,
-        view: &dyn Read,
+        view: &NamespaceView<'_>,
         row_key: &[u8],
         row: &BucketRow,
         report: &mut dyn FnMut(FsckCounter),
@@ -165,7 +163,7 @@ impl UsageErrors {
     }
 
     /// Checks all directories except the root, and returns the sum of the root's entries.
-    fn check_directories(&mut self, view: &dyn Read, bucket: &BucketRow) -> Result<UsageRow> {
+    fn check_directories(&mut self, view: &NamespaceView<'_>, bucket: &BucketRow) -> Result<UsageRow> {
         let id = BucketId(bucket.id);
         let mut root = UsageRow::default();
         let mut finish = |errors: &mut Self, directory: DirectoryId, mut sum: UsageRow| -> Result<()> {
@@ -212,7 +210,13 @@ impl UsageErrors {
         Ok(root)
     }
 
-    fn compare(&mut self, view: &dyn Read, bucket: BucketId, directory: DirectoryId, mut sum: UsageRow) -> Result<()> {
+    fn compare(
+        &mut self,
+        view: &NamespaceView<'_>,
+        bucket: BucketId,
+        directory: DirectoryId,
+        mut sum: UsageRow,
+    ) -> Result<()> {
         let mut recorded = usage::get(view, bucket, directory)?;
         for field in Field::all() {
             let difference = i128::from(*field.of(&mut sum)) - i128::from(*field.of(&mut recorded));
@@ -224,7 +228,7 @@ impl UsageErrors {
                 true => (&mut self.increases, &mut self.has_dropped_increases),
                 false => (&mut self.decreases, &mut self.has_dropped_decreases),
             };
-            match corrections.len() < CORRECTIONS_MAX {
+            match corrections.len() < view.limits.fsck_corrections {
                 true => corrections.push(Correction { bucket, directory, field, difference }),
                 false => *has_dropped = true,
             }

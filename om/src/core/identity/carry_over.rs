@@ -42,6 +42,7 @@ const SETTINGS: Settings = Settings {
     acl_enabled: false,
     public_without_acl: false,
     lease_soft_limit_ms: 0,
+    limits: crate::core::Limits::DEFAULT,
 };
 
 /// The state of an OM that a restore replaces.
@@ -121,7 +122,7 @@ pub fn mark_restored(
     newer: &[NewerState<'_>],
     now_ms: u64,
 ) -> Result<KeptRevoked> {
-    let stamp = Stamp { now_ms, term: 0, sequence: 0, layout: backup.layout };
+    let stamp = Stamp { now_ms, previous_ms: 0, term: 0, sequence: 0, layout: backup.layout };
     let mut draft = Draft { backup: view, stamp, overlay: Overlay::default(), batch: Batch::new() };
     let cause = match newer.split_first().map(|(replaced, earlier)| carry_over(&mut draft, backup, *replaced, earlier))
     {

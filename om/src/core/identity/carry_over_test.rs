@@ -12,8 +12,9 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::carry_over::{KeptRevoked, NewerState, RestoredBackup, mark_restored};
 use super::declared_key::DeclaredKey;
 use super::delegation::{self, RENEW_INTERVAL_MS, TokenChange};
-use super::revocation::{self, RING_SLOTS};
+use super::revocation;
 use super::user_state::{self, UserChange};
+use crate::core::Limits;
 use crate::core::cluster_pair::definition::{self, Kind};
 use crate::core::command::{Caller, Command, CommandRequest, IdentityChange, Quota, TenantChange};
 use crate::core::invariants;
@@ -292,7 +293,7 @@ fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
                         let (backup, known, suspended) = &backups[cluster.om.random_below(backups.len())];
                         let (before, is_readable) = (cluster.suspended(), !cluster.om.one_in(12));
                         let ledger = cluster.ledger();
-                        has_lost |= !is_readable || ledger.keys_and_users.max(ledger.tokens) > RING_SLOTS;
+                        has_lost |= !is_readable || ledger.keys_and_users.max(ledger.tokens) > Limits::SMALL.ring_slots;
                         let is_reviewed = cluster.restore(backup, is_readable).review.is_some();
                         assert!(if is_reviewed { has_lost } else { is_readable }, "{at}");
                         let after = cluster.suspended();
@@ -318,7 +319,7 @@ fn no_restore_silently_revives_a_credential_or_ends_one_without_cause() {
                 assert_eq!(cluster.works(&it.presented), expected, "{at}, {:?}", it.presented);
             }
             let rows = cluster.om.store.scan_prefix(meta::TABLE, PREFIX, Bound::Unbounded).unwrap().count();
-            assert!(rows as u64 <= 4 * RING_SLOTS, "{at}");
+            assert!(rows as u64 <= 4 * Limits::SMALL.ring_slots, "{at}");
             cluster.check_layout();
         }
     }

@@ -21,8 +21,6 @@ use crate::tables::bucket::{self, BucketRow};
 use crate::tables::identity::{self, DELETED, IdentityKind, IdentityRow};
 use crate::tables::{decode, ldap_entry, secret};
 
-/// LIMIT: buckets that a refusal examines, and that it names.
-const EXAMINED_MAX: usize = if cfg!(test) { 20 } else { 10_000 };
 const NAMED_MAX: usize = 10;
 
 /// Returns the error for creating `name`. `fact` describes the name's other holder.
@@ -181,7 +179,7 @@ fn buckets_of(view: &NamespaceView<'_>, kind: IdentityKind, own: &str, shown: &s
     let mut found = Vec::new();
     let prefix = if shown.is_empty() { Vec::new() } else { bucket::key(shown, "").to_vec() };
     for (index, entry) in view.scan_prefix(bucket::TABLE, &prefix, Bound::Unbounded)?.enumerate() {
-        if index == EXAMINED_MAX || found.len() == NAMED_MAX {
+        if index == view.limits.deleted_name_buckets || found.len() == NAMED_MAX {
             found.push("perhaps further buckets".to_owned());
             break;
         }

@@ -12,18 +12,15 @@ use ozone_common::name::POSIX_ACL;
 use ozone_kvstore::{Read, Result, Table};
 use serde::Serialize;
 
-use crate::core::CoreError;
 use crate::core::buckets::binding;
 use crate::core::directories::path::path_of;
+use crate::core::{CoreError, Limits};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{acl, decode, ldap_entry, setting, site, snapshot};
-
-/// LIMIT: the paths that are named in each bucket.
-const PATHS_MAX: usize = if cfg!(test) { 3 } else { 1000 };
 
 type Outcome<T = ()> = std::result::Result<T, CoreError>;
 
@@ -136,7 +133,9 @@ impl Comparison<'_> {
             match newer.filter(|it| (it.generation, it.directory) == (row.generation, row.directory)) {
                 None => is_revived = true,
                 Some(newer) if key_rules(&row) == key_rules(&newer) => {}
-                Some(_) if named == PATHS_MAX => changed.extend([format!("further keys in {path}")]),
+                Some(_) if named == Limits::DEFAULT.lost_rule_paths => {
+                    changed.extend([format!("further keys in {path}")])
+                }
                 Some(_) => {
                     let key = path_of(views.0, old, name)?;
                     changed.extend(key.map(|key| format!("key {path}/{}", String::from_utf8_lossy(&key))));

@@ -19,9 +19,6 @@ use crate::tables::revocation::{LedgerRow, RevocationRow, Revoked, SLOTS, put_su
 use crate::tables::secret::{self, SecretRow};
 use crate::tables::{self, decode, encode, meta, restore};
 
-/// LIMIT: the revocations in each ring. A further one replaces the oldest.
-pub(crate) const RING_SLOTS: u64 = if cfg!(test) { 16 } else { 10_000 };
-
 /// Returns the last value that a command has given each row of `table` that it has written or deleted.
 fn written(tx: &Tx<'_>, table: Table) -> BTreeMap<Bytes, Option<Bytes>> {
     BTreeMap::from_iter(tx.batch.ops.iter().filter(|op| op.table() == table).filter_map(|op| match op {
@@ -91,7 +88,7 @@ pub(super) fn add(tx: &mut Tx<'_>, revoked: &BTreeSet<Vec<u8>>) -> Result<()> {
     for key in revoked {
         let is_token = key.starts_with(&tokens);
         let count = if is_token { &mut ledger.tokens } else { &mut ledger.keys_and_users };
-        let slot = *count % RING_SLOTS;
+        let slot = *count % tx.view.limits.ring_slots;
         let slot_key = [SLOTS, &[is_token.into()], &slot.to_be_bytes()].concat();
         if !filled.insert(slot_key.clone()) {
             ledger.gap_ms = ledger.gap_ms.max(now_ms);

@@ -13,9 +13,6 @@ use crate::migrate::records_origins;
 use crate::tables::secret::{self, REVOKED, SecretRow};
 use crate::tables::{decode, encode};
 
-/// LIMIT: the revoked secrets of one user. Those of keys with generated names go first, and then the oldest.
-const SECRETS_MAX: usize = if cfg!(test) { 16 } else { 100 };
-
 fn prefix(user: &str) -> Vec<u8> {
     [user.as_bytes(), b"\0"].concat()
 }
@@ -41,7 +38,7 @@ pub(super) fn keep(tx: &mut Tx<'_>, user: &str, access_keys: &[String]) -> Resul
         kept.push(row_key);
     }
     kept.sort_by_key(|row_key| !is_generated_name(access_key(user, row_key)));
-    kept.truncate(kept.len().saturating_sub(SECRETS_MAX));
+    kept.truncate(kept.len().saturating_sub(tx.view.limits.revoked_secrets));
     for row_key in kept {
         tx.batch.delete(REVOKED, row_key);
     }
@@ -64,7 +61,7 @@ mod tests {
     fn generated_keys_never_displace_a_chosen_one() {
         let mut fixture = CoreFixture::new(1);
         fixture.run(Command::SetSecret { user: "bob".into(), secret_key: "leaked".into() }).unwrap();
-        for number in 0..2 * SECRETS_MAX {
+        for number in 0..2 * crate::core::Limits::SMALL.revoked_secrets {
             let (access_key, new_secret) = (format!("OZ{number:018}"), "random".into());
             fixture
                 .run(Command::CreateAccessKey { user: "bob".into(), access_key, new_secret, expires_ms: 0 })
@@ -72,7 +69,7 @@ mod tests {
             fixture.run(Command::RevokeSecret { user: "bob".into(), access_key: String::new() }).unwrap();
         }
         fixture.apply(0);
-        assert_eq!(rows(&fixture.store, "bob").unwrap().len(), SECRETS_MAX);
+        assert_eq!(rows(&fixture.store, "bob").unwrap().len(), crate::core::Limits::SMALL.revoked_secrets);
         assert_eq!(of_key(&fixture.store, "bob", "bob").unwrap()[0].secret_key, "leaked");
     }
 }

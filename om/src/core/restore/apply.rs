@@ -26,9 +26,6 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
 
-/// LIMIT: skipped changes of one restore, after which it fails.
-const SKIPPED_MAX: u64 = if cfg!(test) { 200 } else { 100_000 };
-
 /// One command of a running restore.
 #[derive(Clone, Debug)]
 pub struct Step {
@@ -68,8 +65,9 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
         match attempt(tx, |tx| Applier::new(tx, checks)?.apply()) {
             Ok(()) => progress.done.add(wire.action(), wire.length),
             Err(CoreError::Rejected(_)) if wire.action() == RestoreAction::Unspecified => {}
-            Err(CoreError::Rejected(error)) if progress.skipped == SKIPPED_MAX => {
-                let text = format!("more than {SKIPPED_MAX} changes were skipped; the last because {}", error.message);
+            Err(CoreError::Rejected(error)) if progress.skipped == tx.view.limits.restore_skipped => {
+                let text =
+                    format!("more than {} changes were skipped; the last because {}", progress.skipped, error.message);
                 return record::fail(tx, bucket, id, text);
             }
             Err(CoreError::Rejected(error)) => {

@@ -18,10 +18,6 @@ use crate::core::{CoreError, DirectoryCache, NamespaceView};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, key, past, split_u64};
 
-/// LIMIT: journal entries that one restore reads.
-const ENTRIES_MAX: usize = if cfg!(test) { 256 } else { 1 << 18 };
-/// The number of journal entries that are read before the size of the path is considered.
-const ENTRIES_MIN: usize = if cfg!(test) { 16 } else { 1 << 12 };
 /// LIMIT: comparisons in the cache. Each name takes about 100 bytes.
 const CACHED_MAX: usize = 4;
 
@@ -57,12 +53,12 @@ pub(super) fn names(
     if let Some((_, names)) = cache.and_then(|it| it.0.lock().iter().find(|(key, _)| *key == interval).cloned()) {
         return Ok(names);
     }
-    let mut limit = ENTRIES_MIN;
+    let mut limit = view.limits.restore_first_journal_entries;
     let names = loop {
         match collect(view, interval, limit)? {
             Some(names) if restore.has_directories() => break Some(Arc::new(with_ancestors(view, interval, names)?)),
             Some(names) => break Some(Arc::new(names)),
-            None if limit >= ENTRIES_MAX => break None,
+            None if limit >= view.limits.restore_journal_entries => break None,
             None if is_smaller(limit)? => return Ok(None),
             None => limit *= 4,
         }

@@ -20,10 +20,6 @@ use crate::core::queries::list::page_limit;
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::tables::snapshot_restore::{Pass, Position, Tally};
 
-/// LIMIT: stages that one page goes through. An entry has six.
-const STAGES_MAX: usize = if cfg!(test) { 50 } else { 100_000 };
-/// LIMIT: steps that are planned, and then proposed, together.
-const STEPS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// LIMIT: denied changes after which a restore is refused.
 const DENIED_MAX: usize = 10_000;
 
@@ -34,6 +30,7 @@ fn page(
     mut start: Position,
     mut visit: impl FnMut(&Walk<'_>, Change) -> Result<bool, CoreError>,
 ) -> Result<Option<Position>, CoreError> {
+    let limits = sides.view.limits;
     let mut stages = 0;
     while let Some(path) = sides.restore.row.paths.get(start.index as usize) {
         let mut walk = Walk::at(sides, path, &start)?;
@@ -44,7 +41,7 @@ fn page(
                 Event::Change(change) => visit(&walk, *change)?,
             };
             stages += 1;
-            if !wants_more || stages >= STAGES_MAX {
+            if !wants_more || stages >= limits.restore_stages {
                 return Ok(Some(walk.position()));
             }
         }
@@ -73,7 +70,7 @@ pub(crate) fn next_steps(
         } else if matches!(change.kind, Kind::Move { .. }) == (pass == Pass::Renames) {
             steps.push((Some(change), Next::At(pass, walk.position())));
         }
-        Ok(steps.len() < STEPS_MAX)
+        Ok(steps.len() < view.limits.restore_steps)
     })?;
     let next = match (end, pass) {
         (Some(position), Pass::Check) => Next::Checked(planned, Some(position)),
@@ -182,6 +179,7 @@ pub(crate) fn dry_run(
     Ok(om::RestorePlan {
         source: Some(restore.row.source.clone()),
         changes,
+        confirmation: Bytes::new(),
         counts: Some(tally.counts),
         refusal: refusal.unwrap_or_default(),
         next: end

@@ -24,8 +24,6 @@ use crate::tables::{self, corrupt, decode, encode};
 const PREFIX: &str = "before-restore-";
 /// How long a restore's record and undo snapshot are kept after its end.
 const KEPT_MS: u64 = 7 * 24 * 3_600_000;
-/// LIMIT: records of one user in one bucket.
-const RECORDS_MAX: usize = if cfg!(test) { 40 } else { 1000 };
 /// LIMIT: restores in one page.
 const LISTED_MAX: usize = 100;
 
@@ -107,7 +105,7 @@ pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError>
 fn make_room(tx: &mut Tx<'_>, bucket: BucketId) -> Result<(), CoreError> {
     let mut records = table::all(tx.view, Some(bucket))?.collect::<Result<Vec<_>, _>>()?;
     records.retain(|(_, _, progress)| progress.user == tx.caller.user);
-    if records.len() < RECORDS_MAX {
+    if records.len() < tx.view.limits.restore_records {
         return Ok(());
     }
     for (_, id, progress) in records {
@@ -117,8 +115,9 @@ fn make_room(tx: &mut Tx<'_>, bucket: BucketId) -> Result<(), CoreError> {
         }
     }
     let text = format!(
-        "you have {RECORDS_MAX} restores in this bucket that can be undone; wait until they expire, or have the bucket's \
-         owner delete their snapshots `{PREFIX}*`"
+        "you have {} restores in this bucket that can be undone; wait until they expire, or have the bucket's \
+         owner delete their snapshots `{PREFIX}*`",
+        tx.view.limits.restore_records
     );
     Err(Error::new(ErrorCode::TooManySnapshots, text).into())
 }

@@ -24,9 +24,6 @@ use crate::tables::snapshot::Scope;
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::{decode, past, version};
 
-/// LIMIT: entries that one read takes from each side.
-const BATCH_MAX: usize = if cfg!(test) { 3 } else { 128 };
-
 /// What a resolved path stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
@@ -221,11 +218,17 @@ impl Sides<'_> {
         if !self.restore.has_directories() {
             let after = after.map(|after| [prefix, after].concat());
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let keys = entries(self.view, id, prefix, from, as_of)?.take(BATCH_MAX);
+            let keys = entries(self.view, id, prefix, from, as_of)?.take(self.view.limits.restore_batch);
             return keys.map(|entry| entry.map(|(name, row)| side(name.clone(), name.len(), row))).collect();
         }
         let directory = DirectoryId(crate::tables::split_u64(key::TABLE, prefix)?.0);
-        let page = children::page(self.view, (id, directory), after.map_or(&[][..], |it| it), BATCH_MAX, as_of)?;
+        let page = children::page(
+            self.view,
+            (id, directory),
+            after.map_or(&[][..], |it| it),
+            self.view.limits.restore_batch,
+            as_of,
+        )?;
         let rows = page.rows.into_iter();
         rows.map(|(name, row)| Ok(side(name.clone(), without_slash(&name).len(), decode(key::TABLE, row)?))).collect()
     }
@@ -236,7 +239,9 @@ impl Sides<'_> {
         let start = after.and_then(|after| prefix_end(&past::prefix(id, &[prefix, after].concat())));
         let from = start.as_deref().map_or(Bound::Unbounded, Bound::Included);
         let rows = scan_from(self.view, table, &past::partial_name_prefix(id, prefix), from)?;
-        rows.take(BATCH_MAX).map(|entry| Ok(past::split(&entry?.0)?.0.slice(prefix.len()..))).collect()
+        rows.take(self.view.limits.restore_batch)
+            .map(|entry| Ok(past::split(&entry?.0)?.0.slice(prefix.len()..)))
+            .collect()
     }
 
     /// Returns the next pairs of a level that follow the part `after`. There are none only at its end.
@@ -247,20 +252,20 @@ impl Sides<'_> {
         let mut ends = Vec::new();
         if let Some(prefix) = &level.before {
             let listed = self.list(prefix, after, restore.before)?;
-            ends.extend(listed.get(BATCH_MAX - 1).map(|(part, _)| part.clone()));
+            ends.extend(listed.get(self.view.limits.restore_batch - 1).map(|(part, _)| part.clone()));
             listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().before = Some(side));
         }
         if let Some(prefix) = &level.source {
             if restore.snapshot().is_some() {
                 let listed = self.list(prefix, after, restore.snapshot())?;
-                ends.extend(listed.get(BATCH_MAX - 1).map(|(part, _)| part.clone()));
+                ends.extend(listed.get(self.view.limits.restore_batch - 1).map(|(part, _)| part.clone()));
                 listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().source = Some(side));
             }
             if restore.row.source.versions_as_of_ms != 0 {
                 let current = self.list(prefix, after, None)?.into_iter().map(|(part, _)| part).collect();
                 let [versions, erased] = [version::TABLE, past::TABLE].map(|it| self.earlier_parts(it, prefix, after));
                 for parts in [current, versions?, erased?] {
-                    ends.extend(parts.get(BATCH_MAX - 1).cloned());
+                    ends.extend(parts.get(self.view.limits.restore_batch - 1).cloned());
                     parts.into_iter().for_each(|part| _ = pairs.entry(part).or_default());
                 }
             }
@@ -280,7 +285,7 @@ impl Sides<'_> {
         let start = [prefix, after.map_or(&[][..], |after| after)].concat();
         let from = if after.is_some() { Bound::Excluded(&start[..]) } else { Bound::Included(&start[..]) };
         let changed = names.range::<[u8], _>((from, Bound::Unbounded)).take_while(|name| name.starts_with(prefix));
-        changed.take(BATCH_MAX).map(|name| self.pair(level, name.slice(prefix.len()..))).collect()
+        changed.take(self.view.limits.restore_batch).map(|name| self.pair(level, name.slice(prefix.len()..))).collect()
     }
 
     /// Reads the source of a change again, because a conversion may have given it other blocks since the plan.

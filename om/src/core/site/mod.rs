@@ -49,15 +49,11 @@ use crate::core::command::{Address, CommitPart, InitiateUpload, RewriteKey};
 use crate::core::keys::rewrite;
 use crate::core::site::placement::{Content, Wanted};
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
-use crate::core::{CoreError, buckets};
+use crate::core::{CoreError, NamespaceView, buckets};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::site::{self, RemoteRow, SiteRow};
 use crate::tables::version::VersionId;
 use crate::tables::{self, encode, setting, split_u64};
-
-/// LIMIT: buckets that have a rule or a role, and separately ordinary buckets that have a source, because users can
-/// pair those. The leader visits each of them twice per second.
-pub(crate) const BUCKETS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
 
 /// A command of site replication.
 #[derive(Clone, Debug)]
@@ -162,8 +158,8 @@ impl Site {
     }
 
     /// Returns whether [`SiteCommand::Advance`] would do something.
-    pub fn can_advance(&self, view: &dyn Read, now_ms: u64) -> Result<bool, CoreError> {
-        Ok(queue::can_scan(self) || rounds::next_task(view, self, now_ms)?.is_some())
+    pub fn can_advance(&self, view: &NamespaceView<'_>, now_ms: u64) -> Result<bool, CoreError> {
+        Ok(queue::can_scan(self, view.limits) || rounds::next_task(view, self, now_ms)?.is_some())
     }
 
     fn refuse<T>(&self, reason: impl std::fmt::Display) -> Result<T, CoreError> {
@@ -179,8 +175,11 @@ impl Site {
         let is_alike = |other: &om::SiteRole| is_ordinary(other) == is_ordinary(&self.role);
         let count = || Self::all(tx.view).map(|all| all.iter().filter(|other| is_alike(&other.role)).count());
         let is_counted = self.bucket.site.is_some_and(|old| is_alike(&old) || !is_ordinary(&old));
-        if role.is_some() && !is_counted && count()? >= BUCKETS_MAX {
-            return self.refuse(format_args!("would exceed the maximum of {BUCKETS_MAX} replicated buckets"));
+        if role.is_some() && !is_counted && count()? >= tx.view.limits.site_buckets {
+            return self.refuse(format_args!(
+                "would exceed the maximum of {} replicated buckets",
+                tx.view.limits.site_buckets
+            ));
         }
         match role {
             Some(_) => tx.batch.put(site::TABLE, site::key(self.id), encode(&self.state)),

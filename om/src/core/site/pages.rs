@@ -26,10 +26,10 @@ use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
-/// LIMIT: a page ends after this many entries or bytes, or this many entries of the journal.
-const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 500 };
+/// LIMIT: bytes at which a page ends.
 const BYTES_MAX: usize = 512 << 10;
-const EXAMINED_MAX: usize = 16 * ENTRIES_MAX;
+/// LIMIT: entries of the journal that a page examines for each entry that fits in it.
+const EXAMINED_PER_ENTRY: usize = 16;
 
 /// Returns the page of a round that follows `cursor`. To undo the commands up to `undone`, a mirror reads the names
 /// that they changed from a round whose snapshot is its own base.
@@ -70,7 +70,7 @@ struct Page<'a> {
 
 impl Page<'_> {
     fn is_full(&self) -> bool {
-        self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
+        self.entries.len() >= self.view.limits.mirror_page_entries || self.bytes >= BYTES_MAX
     }
 
     fn push(&mut self, entry: om::MirrorEntry) {
@@ -100,7 +100,7 @@ impl Page<'_> {
         for (examined, entry) in journal.enumerate() {
             let (position, value) = entry?;
             self.add_with_ancestors(decode::<ChangeRow>(snapshot::CHANGES, value)?.name)?;
-            if self.is_full() || examined == EXAMINED_MAX {
+            if self.is_full() || examined == EXAMINED_PER_ENTRY * self.view.limits.mirror_page_entries {
                 return Ok(position);
             }
         }

@@ -13,7 +13,8 @@ use ozone_proto::om::v1::change_site::{Change, Promote, Resync};
 use super::pair::{self, Confirmation};
 use super::roles::{self, Destination};
 use super::test_support::{REFUSED, TestSite, data, named};
-use super::{BUCKETS_MAX, Site, SiteCommand, digests, queue};
+use super::{Site, SiteCommand, digests, queue};
+use crate::core::Limits;
 use crate::core::command::*;
 use crate::core::test_support::{delete, name, put, seeds};
 use crate::core::versions::version::{self, Versions};
@@ -121,7 +122,7 @@ fn exchange(source: &mut TestSite, destination: &mut TestSite) -> Result<(), Err
 }
 
 fn scan(source: &mut TestSite, destination: &TestSite) {
-    while let Some(read) = queue::next_digests(&source.site(), source.core.now_ms) {
+    while let Some(read) = queue::next_digests(&source.site(), &Limits::SMALL, source.core.now_ms) {
         let copies = digests::read(&destination.core.view(), &destination.site(), &read, None).unwrap();
         source.command(SiteCommand::Scan(source.site().id, source.revision(), Box::new((read, copies)))).unwrap();
     }
@@ -457,12 +458,15 @@ fn a_claimed_source_gets_nothing_after_a_promotion_unless_it_agrees() {
 #[test]
 fn ordinary_destinations_have_a_limit_of_their_own() {
     let (mut site, source) = (new_site(1), Some(new_site(2).as_partner()));
-    for count in 0..=BUCKETS_MAX {
+    for count in 0..=Limits::SMALL.site_buckets {
         let address = named(&format!("bucket-{count}"));
         site.create(address.clone(), Layout::ObjectStore);
         let claim = om::UpdatePair { source: source.clone(), progress: Some(Default::default()), ..Default::default() };
         let id = Site::find(&site.core.store, &address).unwrap().id;
-        assert_eq!(site.command(SiteCommand::UpdatePair(id, Box::new(claim))).is_ok(), count < BUCKETS_MAX);
+        assert_eq!(
+            site.command(SiteCommand::UpdatePair(id, Box::new(claim))).is_ok(),
+            count < Limits::SMALL.site_buckets
+        );
     }
     site.replicate();
 }

@@ -29,8 +29,6 @@ use crate::tables::key::{self, AttributesRow, KeyRow};
 
 /// The staging directory. Its name is reserved, so no source has it, and no client can read the files in it.
 const STAGING: &[u8] = SNAPSHOT_DIRECTORY;
-/// LIMIT: paths that one call of [`surplus`] returns.
-const SURPLUS_MAX: usize = if cfg!(test) { 2 } else { 500 };
 
 /// A validated `MirrorEntry`.
 #[derive(Clone, Debug, Default)]
@@ -252,7 +250,7 @@ pub(super) fn delete_displaced(tx: &mut Tx<'_>, site: &Site) -> Result<(), CoreE
 pub(crate) fn surplus(view: &NamespaceView<'_>, site: &Site, page: &om::MirrorPage) -> Result<Vec<Wanted>, CoreError> {
     let mut walk = Walk::from(view, &site.bucket, Bound::Excluded(&page.cursor), None)?;
     let mut found = Vec::new();
-    while found.len() < SURPLUS_MAX
+    while found.len() < view.limits.mirror_surplus_paths
         && let Some((path, row)) = walk.next()?
         && (page.next.is_empty() || path <= page.next)
     {

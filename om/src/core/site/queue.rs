@@ -19,7 +19,7 @@ use super::{Site, pair, rules_of};
 use crate::core::queries::walk::Walk;
 use crate::core::transaction::Tx;
 use crate::core::work::queue::{cause_row, due_entries, with_failure};
-use crate::core::{CoreError, NamespaceView};
+use crate::core::{CoreError, Limits, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::site::{self, SiteRow};
@@ -27,13 +27,8 @@ use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::work::{self, Lane, WorkRow};
 use crate::tables::{corrupt, decode, encode, past, split_u64};
 
-/// LIMIT: versions that one step of a scan reads. The scan pauses while this many keys are ready, so that it delays new
-/// changes by no more than these.
-const SCAN_STEP: usize = if cfg!(test) { 4 } else { 1024 };
 /// LIMIT: failed keys at which a scan pauses, because further ones would probably fail too.
 const SCAN_FAILED_MAX: u64 = 100_000;
-/// LIMIT: erased versions of a key that wait to be sent. The copies of further ones are hidden, but not deleted.
-const ERASED_MAX: usize = if cfg!(test) { 3 } else { 4096 };
 /// LIMIT: keys among which [`sample`] chooses.
 const SAMPLED_MAX: usize = 16;
 /// LIMIT: the kept versions whose IDs a row stores.
@@ -77,8 +72,8 @@ fn enqueue(tx: &mut Tx<'_>, id: BucketId, state: &mut SiteRow, name: &[u8], chan
     let mut new = WorkRow { sequence, cause: None, ..old.clone().unwrap_or_default() };
     new.generation = old.as_ref().map_or(change.generation, |old| old.generation.min(change.generation));
     new.erased_ms.extend(change.erased_ms);
-    let hides_surplus = change.hides_surplus || new.erased_ms.len() > ERASED_MAX;
-    new.erased_ms.truncate(ERASED_MAX);
+    let hides_surplus = change.hides_surplus || new.erased_ms.len() > tx.view.limits.site_erased_versions;
+    new.erased_ms.truncate(tx.view.limits.site_erased_versions);
     new.hides_surplus |= hides_surplus;
     if old.as_ref().is_none_or(|old| old.lane() == Lane::Skipped) {
         new.queued_ms = tx.stamp.now_ms;
@@ -191,14 +186,17 @@ pub(in crate::core) fn clear(tx: &mut Tx<'_>, Site { id, state, .. }: &mut Site)
     *state = SiteRow { mirror: std::mem::take(&mut state.mirror), pair: state.pair.take(), ..SiteRow::default() };
 }
 
-pub(super) const fn can_scan(Site { role, state, .. }: &Site) -> bool {
-    role.sends() && state.scan_cursor.is_some() && state.ready < SCAN_STEP as u64 && state.failed < SCAN_FAILED_MAX
+pub(super) const fn can_scan(Site { role, state, .. }: &Site, limits: &Limits) -> bool {
+    role.sends()
+        && state.scan_cursor.is_some()
+        && state.ready < limits.site_scan_step as u64
+        && state.failed < SCAN_FAILED_MAX
 }
 
 /// Returns the request for the destination's side of the next step of a scan.
-pub(crate) fn next_digests(site: &Site, now_ms: u64) -> Option<om::ReadDigests> {
-    let after = site.state.scan_cursor.clone().filter(|_| can_scan(site) && site.is_paired_source())?;
-    Some(om::ReadDigests { after, limit: SCAN_STEP as u32, now_ms, ..Default::default() })
+pub(crate) fn next_digests(site: &Site, limits: &Limits, now_ms: u64) -> Option<om::ReadDigests> {
+    let after = site.state.scan_cursor.clone().filter(|_| can_scan(site, limits) && site.is_paired_source())?;
+    Some(om::ReadDigests { after, limit: limits.site_scan_step as u32, now_ms, ..Default::default() })
 }
 
 /// Queues those of the next keys that differ in `copies`, or all of them if the destination has no digests.
@@ -207,9 +205,11 @@ pub(super) fn scan(
     site: &mut Site,
     copies: Option<&(om::ReadDigests, om::DigestPage)>,
 ) -> Result<(), CoreError> {
-    let Some(after) = site.state.scan_cursor.clone().filter(|_| can_scan(site)) else { return Ok(()) };
-    let all =
-        (om::ReadDigests { after: after.clone(), limit: SCAN_STEP as u32, ..Default::default() }, Default::default());
+    let Some(after) = site.state.scan_cursor.clone().filter(|_| can_scan(site, tx.view.limits)) else { return Ok(()) };
+    let all = (
+        om::ReadDigests { after: after.clone(), limit: tx.view.limits.site_scan_step as u32, ..Default::default() },
+        Default::default(),
+    );
     let (request, copies) = copies.unwrap_or(&all);
     if request.after != after {
         return Ok(());

@@ -8,7 +8,8 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, CopyStatus};
 
 use super::test_support::{REFUSED, TestSite, data, named, remote};
-use super::{BUCKETS_MAX, SiteCommand, queue, remotes};
+use super::{SiteCommand, queue, remotes};
+use crate::core::Limits;
 use crate::core::command::*;
 use crate::core::test_support::{client, delete, name, put, seeds};
 use crate::core::versions::version::Versions;
@@ -175,12 +176,12 @@ fn rules_need_an_allowed_remote_and_their_own_destination() {
     assert_eq!(set(&mut site, "alice", "data", "unknown"), Err(ErrorCode::InvalidArgument));
     set(&mut site, "alice", "data", "other").unwrap();
     assert_eq!(site.command(SiteCommand::DeleteRemote("other".into())), REFUSED);
-    for count in 1..=BUCKETS_MAX {
+    for count in 1..=Limits::SMALL.site_buckets {
         let bucket = format!("bucket-{count}");
         site.create(named(&bucket), Layout::ObjectStore);
         assert_eq!(set(&mut site, "alice", &bucket, "other"), Err(ErrorCode::PermissionDenied));
         assert_eq!(set(&mut site, "root", &bucket, "other/data"), REFUSED);
-        assert_eq!(set(&mut site, "root", &bucket, "other").is_ok(), count < BUCKETS_MAX);
+        assert_eq!(set(&mut site, "root", &bucket, "other").is_ok(), count < Limits::SMALL.site_buckets);
     }
     for count in 1..=remotes::REMOTES_MAX {
         assert_eq!(site.command(remote(&count.to_string())).is_ok(), count < remotes::REMOTES_MAX);

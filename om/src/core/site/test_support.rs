@@ -96,7 +96,7 @@ impl TestSite {
 
     /// Takes the leader's own steps.
     pub fn advance(&mut self) {
-        while self.site().bucket.site.is_some() && self.site().can_advance(&self.core.store, self.core.now_ms).unwrap()
+        while self.site().bucket.site.is_some() && self.site().can_advance(&self.core.view(), self.core.now_ms).unwrap()
         {
             self.command(SiteCommand::Advance(self.site().id)).unwrap();
         }

@@ -35,12 +35,8 @@ use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
-/// LIMIT: journal entries that one page examines.
-const EXAMINED_MAX: usize = if cfg!(test) { 50 } else { 8192 };
 /// LIMIT: directories whose paths one page remembers.
 const PATHS_MAX: usize = 1024;
-/// LIMIT: changed names in a diff that is requested without a cursor. Each takes about 150 bytes of memory.
-pub(super) const SORTED_NAMES_MAX: usize = if cfg!(test) { 500 } else { 1_000_000 };
 /// The sequence number that stands for the current state.
 pub(crate) const CURRENT: u64 = u64::MAX - 1;
 
@@ -203,8 +199,11 @@ impl Diff<'_> {
         let mut next = Some(Position::after_command(self.interval.from));
         while let Some(position) = next {
             next = self.walk(position, usize::MAX, &mut entries)?;
-            if self.changed_names > SORTED_NAMES_MAX {
-                let text = format!("more than {SORTED_NAMES_MAX} names changed; use a client that pages with a cursor");
+            if self.changed_names > self.view.limits.sorted_diff_names {
+                let text = format!(
+                    "more than {} names changed; use a client that pages with a cursor",
+                    self.view.limits.sorted_diff_names
+                );
                 return Err(Error::new(ErrorCode::TooLarge, text).into());
             }
         }
@@ -214,7 +213,7 @@ impl Diff<'_> {
         Ok(om::SnapshotDiff { entries: entries.into_iter().skip(skip).take(limit).collect(), truncated, next: None })
     }
 
-    /// Adds the changes from `start` to `entries`, until it has `limit` of them or [`EXAMINED_MAX`] is reached. Returns
+    /// Adds the changes from `start` to `entries`, until it has `limit` of them or has examined enough. Returns
     /// where to continue, or `None` at the end.
     fn walk(
         &mut self,
@@ -239,7 +238,7 @@ impl Diff<'_> {
                 // Later commands add the rows that they free under the command that removed them. These decide nothing,
                 // and a deleted directory can have millions.
                 if written_by != sequence {
-                    if examined >= EXAMINED_MAX {
+                    if examined >= self.view.limits.diff_entries {
                         return Ok(Some(Position::after_command(sequence)));
                     }
                     first_command = sequence + 1;
@@ -251,7 +250,7 @@ impl Diff<'_> {
                     undecided_from.insert(name, sequence + 1);
                     continue;
                 }
-                if examined >= EXAMINED_MAX {
+                if examined >= self.view.limits.diff_entries {
                     return Ok(Some(Position { sequence, index, returned: 0 }));
                 }
                 examined += 1;

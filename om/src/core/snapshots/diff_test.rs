@@ -3,12 +3,10 @@
 use ozone_common::ErrorCode;
 use ozone_proto::om::v1 as om;
 
-use super::diff::SORTED_NAMES_MAX;
-use super::moves::COLLECTED_MAX;
-use crate::core::DirectoryCache;
 use crate::core::command::{Caller, Command, Layout, SetAttributes, Versioning};
 use crate::core::metered_bucket::{MeteredBucket, admin};
 use crate::core::test_support::{diff_by_cursor, name};
+use crate::core::{DirectoryCache, Limits};
 use crate::tables::LAYOUT;
 
 fn request(from: &str, to: &str, limit: u32) -> om::DiffSnapshots {
@@ -95,7 +93,7 @@ fn cursor_needs_no_state_and_belongs_to_its_snapshots() {
 fn only_a_diff_without_a_cursor_has_a_limit_on_its_size() {
     let mut test = MeteredBucket::new(Layout::ObjectStore);
     test.snapshot("s");
-    (0..SORTED_NAMES_MAX).rev().for_each(|number| drop(test.put(&format!("{number:04}"))));
+    (0..Limits::SMALL.sorted_diff_names).rev().for_each(|number| drop(test.put(&format!("{number:04}"))));
     let by_skip = om::DiffSnapshots { cursor: None, skip: 7, ..request("s", "", 2) };
     let page = test.diff(&admin(), &by_skip).unwrap();
     assert_eq!(
@@ -106,26 +104,26 @@ fn only_a_diff_without_a_cursor_has_a_limit_on_its_size() {
     assert_eq!(test.diff(&admin(), &by_skip), Err(ErrorCode::TooLarge));
     assert_eq!(
         test.read(|view, address| diff_by_cursor(view, address, request("s", "", 0))).len(),
-        SORTED_NAMES_MAX + 1
+        Limits::SMALL.sorted_diff_names + 1
     );
 }
 
 #[test]
 fn only_a_snapshot_from_before_the_upgrade_has_a_limit_on_renames() {
     let mut test = MeteredBucket::new(Layout::ObjectStore);
-    (0..=COLLECTED_MAX).for_each(|number| drop(test.put(&number.to_string())));
+    (0..=Limits::SMALL.collected_moves).for_each(|number| drop(test.put(&number.to_string())));
     test.fixture.layout = crate::migrate::test_support::WITHOUT_WORK;
     test.snapshot("old");
     test.fixture.layout = LAYOUT;
     test.snapshot("new");
-    for number in 0..=COLLECTED_MAX {
-        if number == COLLECTED_MAX {
+    for number in 0..=Limits::SMALL.collected_moves {
+        if number == Limits::SMALL.collected_moves {
             assert_eq!(changes(&test, "old", ""), changes(&test, "new", ""));
         }
         test.rename(&number.to_string(), &format!("renamed {number}"));
     }
     assert_eq!(test.diff(&admin(), &request("old", "", 0)), Err(ErrorCode::TooLarge));
-    assert_eq!(changes(&test, "new", "").matches("Renamed").count(), COLLECTED_MAX + 1);
+    assert_eq!(changes(&test, "new", "").matches("Renamed").count(), Limits::SMALL.collected_moves + 1);
 }
 
 #[test]

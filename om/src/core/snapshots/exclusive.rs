@@ -11,39 +11,36 @@ use ozone_kvstore::Read;
 
 use super::history::has_snapshot_between;
 use super::{holder, reclaim};
-use crate::core::CoreError;
 use crate::core::queries::contents::all_blocks;
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::past::{self, PastRow};
 use crate::tables::snapshot::{self, SnapshotRow};
 use crate::tables::{self, shared};
 
-/// LIMIT: rows that are examined for one snapshot. A page of a listing ends once it has examined as many.
-pub(super) const EXAMINED_MAX: usize = if cfg!(test) { 200 } else { 100_000 };
-
 /// The data that only one snapshot retains.
 #[derive(Default)]
 pub(super) struct Exclusive {
     /// Bytes after replication.
     pub bytes: u64,
-    /// The number of rows that were examined. If it has reached [`EXAMINED_MAX`], `bytes` is a lower bound.
+    /// The number of rows that were examined. If it has reached `Limits::exclusive_rows`, `bytes` is a lower bound.
     pub examined: usize,
     /// For each shared block, the number of its owners that were found.
     owners: BTreeMap<u64, u64>,
 }
 
 impl Exclusive {
-    pub fn of(view: &dyn Read, bucket: &BucketRow, snapshot: &SnapshotRow) -> Result<Self, CoreError> {
+    pub fn of(view: &NamespaceView<'_>, bucket: &BucketRow, snapshot: &SnapshotRow) -> Result<Self, CoreError> {
         let id = BucketId(bucket.id);
         let sequence = snapshot.sequence;
         let mut exclusive = Self::default();
         let mut held = BTreeSet::new();
         let prefix = snapshot::held_key(id, sequence, &[]);
-        for entry in view.scan_prefix(snapshot::HELD, &prefix, Bound::Unbounded)?.take(EXAMINED_MAX) {
+        for entry in view.scan_prefix(snapshot::HELD, &prefix, Bound::Unbounded)?.take(view.limits.exclusive_rows) {
             held.insert(entry?.0[prefix.len()..].to_vec());
         }
-        let (listed, steps) = reclaim::candidates(view, id, snapshot, EXAMINED_MAX - held.len())?;
+        let (listed, steps) = reclaim::candidates(view, id, snapshot, view.limits.exclusive_rows - held.len())?;
         exclusive.examined = held.len() + steps;
         for past_key in held.union(&listed) {
             let Some(past) = tables::get::<PastRow>(view, past::TABLE, past_key)? else { continue };

@@ -24,8 +24,6 @@ use crate::tables::key::KeyRow;
 use crate::tables::snapshot::{self, ChangeRow, MoveRow};
 use crate::tables::{decode, encode};
 
-/// LIMIT: renamed files in one diff from a snapshot without the index, and in the cache. Each takes about 250 bytes.
-pub(super) const COLLECTED_MAX: usize = if cfg!(test) { 300 } else { 1_000_000 };
 /// LIMIT: diffs in the cache.
 const CACHED_DIFFS_MAX: usize = 16;
 
@@ -75,13 +73,11 @@ impl MoveCache {
         self.0.lock().iter().find(|(cached, _)| cached == key).map(|(_, moves)| moves.clone())
     }
 
-    fn insert(&self, key: (Interval, Bytes), moves: Collected) {
+    fn insert(&self, key: (Interval, Bytes), moves: Collected, moves_max: usize) {
         let mut diffs = self.0.lock();
         diffs.retain(|((interval, _), _)| *interval != key.0);
         diffs.push_back((key, moves));
-        while diffs.len() > CACHED_DIFFS_MAX
-            || diffs.iter().map(|(_, moves)| moves.len()).sum::<usize>() > COLLECTED_MAX
-        {
+        while diffs.len() > CACHED_DIFFS_MAX || diffs.iter().map(|(_, moves)| moves.len()).sum::<usize>() > moves_max {
             diffs.pop_front();
         }
     }
@@ -132,14 +128,14 @@ impl<'a> Moves<'a> {
         }
         let collected = Arc::new(collect(self.view, self.interval)?);
         if let Some(cache) = cache {
-            cache.insert(key, collected.clone());
+            cache.insert(key, collected.clone(), self.view.limits.collected_moves);
         }
         Ok(collected)
     }
 }
 
 /// Finds the old files that arrived under a new name, and then the names that they left.
-fn collect(view: &dyn Read, interval: Interval) -> Result<BTreeMap<u64, MoveRow>, CoreError> {
+fn collect(view: &NamespaceView<'_>, interval: Interval) -> Result<BTreeMap<u64, MoveRow>, CoreError> {
     let Interval { bucket, from, to } = interval;
     let old_file = |name: &[u8], sequence: u64| -> Result<Option<u64>, CoreError> {
         let file = row_at(view, bucket, name, Some(sequence))?.filter(|row| !row.is_subdirectory());
@@ -154,10 +150,11 @@ fn collect(view: &dyn Read, interval: Interval) -> Result<BTreeMap<u64, MoveRow>
         {
             moves.insert(inode, MoveRow { from: Bytes::new(), to: name });
         }
-        if moves.len() > COLLECTED_MAX {
+        if moves.len() > view.limits.collected_moves {
             let text = format!(
-                "more than {COLLECTED_MAX} files were renamed since a snapshot from before the upgrade; compare \
-                 snapshots that are closer in time"
+                "more than {} files were renamed since a snapshot from before the upgrade; compare \
+                 snapshots that are closer in time",
+                view.limits.collected_moves
             );
             return Err(Error::new(ErrorCode::TooLarge, text).into());
         }

@@ -414,14 +414,14 @@ pub(crate) fn list(
     let mut snapshots = Vec::new();
     let mut examined = 0;
     for (name, row) in rows {
-        if examined >= exclusive::EXAMINED_MAX {
+        if examined >= view.limits.exclusive_rows {
             return Ok(om::SnapshotList { snapshots, truncated: true });
         }
         let mut info = snapshot_info(view, (address, &bucket, root.scope), &format!("{directory}{name}"), &row)?;
         if request.with_freed_bytes {
             let exclusive = Exclusive::of(view, &bucket, &row)?;
             info.freed_bytes = Some(exclusive.bytes);
-            info.frees_more = exclusive.examined >= exclusive::EXAMINED_MAX;
+            info.frees_more = exclusive.examined >= view.limits.exclusive_rows;
             examined += exclusive.examined;
         }
         snapshots.push(info);

@@ -495,9 +495,6 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// LIMIT: hidden versions that one page of a listing skips.
-const SKIPPED_MAX: usize = if cfg!(test) { 2 } else { 10_000 };
-
 /// Returns one page of a bucket's versions. Site replication sees no hidden ones, whatever the bucket's role.
 pub(crate) fn list(
     view: &NamespaceView<'_>,
@@ -545,7 +542,7 @@ pub(crate) fn list(
         if common.is_none() && row.implicit {
             continue;
         }
-        if page.versions.len() + page.common_prefixes.len() == limit || skipped == SKIPPED_MAX {
+        if page.versions.len() + page.common_prefixes.len() == limit || skipped == view.limits.skipped_versions {
             page.truncated = true;
             break;
         }

@@ -64,6 +64,9 @@ pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
     if extension == "rs" {
         let code = code_only(text);
         findings.extend(check_unsafe(path, text, &code));
+        for (number, _) in code.lines().enumerate().filter(|(_, line)| line.contains("cfg!(test)")) {
+            findings.push(format!("{path}:{}: only unit tests reach this case; pass a value instead", number + 1));
+        }
         if path.contains("/src/core/") && !path.ends_with("_test.rs") && !path.ends_with("/tests.rs") {
             findings.extend(check_core(path, &code));
         }
@@ -176,6 +179,12 @@ mod tests {
             check("scripts/x", &format!("\ncurl https://{host}/x\n"), &["scripts/x:2: hard-codes the registry host"]);
         }
         check("Cargo.lock", &format!("source = \"registry+https://github.com/rust-lang/{}\"", REGISTRIES[0]), &[]);
+    }
+
+    #[test]
+    fn reports_values_that_differ_in_unit_tests() {
+        check("a/src/lib.rs", "\nconst N: u8 = if cfg!(test) { 1 } else { 9 };", &["lib.rs:2: only unit tests"]);
+        check("a/src/lib.rs", "// cfg!(test)\n#[cfg(test)]\nmod tests;", &[]);
     }
 
     #[test]

@@ -15,8 +15,8 @@ use ozone_kvstore::Read;
 use super::bucket_cache::BucketRulesCache;
 use super::context::Conditions;
 use super::needs::{Need, Needs, Scope, Target};
+use crate::core::access::Subject;
 use crate::core::access::share::{Undo, widest_written};
-use crate::core::access::{Subject, TREE_PATHS_MAX};
 use crate::core::buckets::link;
 use crate::core::command::Address;
 use crate::core::directories::original;
@@ -469,10 +469,11 @@ impl<'a> Evaluator<'a> {
                 let path = [&parent[..], &row_key[prefix.len()..]].concat();
                 let original = self.original(action, &path)?;
                 paths += 1 + original.as_ref().and_then(|it| it.alternatives.as_ref()).map_or(0, Vec::len);
-                if paths > TREE_PATHS_MAX && !self.needs.covers_any_size {
+                if paths > self.view.limits.tree_paths && !self.needs.covers_any_size {
                     let reason = format!(
-                        "policies apply to parts of the directory, and it has more than {TREE_PATHS_MAX} entries; \
-                         process its subdirectories separately"
+                        "policies apply to parts of the directory, and it has more than {} entries; \
+                         process its subdirectories separately",
+                        self.view.limits.tree_paths
                     );
                     return Err(self.refuse(need, &reason).into());
                 }

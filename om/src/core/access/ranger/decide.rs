@@ -17,7 +17,7 @@ use ozone_proto::site::PAIR_USER;
 use ozone_ranger::{Access, Engine, Kind, Outcome, PolicyInfo, Request, Resource};
 
 use super::call::{Call, Check, Subject};
-use crate::core::access::{TREE_PATHS_MAX, TreeScan};
+use crate::core::access::TreeScan;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::original::{self, is_deleter};
 use crate::core::directories::path::find;
@@ -28,9 +28,9 @@ use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 use crate::tables::{ranger, site};
 
-/// LIMIT: questions about the entries of one directory in a command, which delays all others. An entry in the trash
-/// has several names, and a move asks about each for two access types.
-const QUESTIONS_MAX: usize = 16 * TREE_PATHS_MAX;
+/// LIMIT: the average number of questions about an entry of a directory in a command, which delays all others. An entry
+/// in the trash has several names, and a move asks about each for two access types.
+const QUESTIONS_PER_ENTRY: usize = 16;
 /// A question counts once more for each multiple of this in the length of its path.
 const BYTES_PER_QUESTION: usize = 256;
 
@@ -304,7 +304,9 @@ impl<'a> Ranger<'a> {
         let questions = || self.call.questions.load(Ordering::Relaxed);
         let (entries_max, questions_max) = match self.caller.tree_scan {
             TreeScan::Whole => (usize::MAX, usize::MAX),
-            TreeScan::Limited | TreeScan::Done { .. } => (TREE_PATHS_MAX, questions() + QUESTIONS_MAX),
+            TreeScan::Limited | TreeScan::Done { .. } => {
+                (view.limits.tree_paths, questions() + QUESTIONS_PER_ENTRY * view.limits.tree_paths)
+            }
         };
         let mut walk = Walk::from(view, bucket, Bound::Excluded(directory), None)?;
         for _ in 0..=entries_max {
