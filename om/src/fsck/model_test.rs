@@ -18,7 +18,6 @@ use prost::Message;
 use super::test_support::{BLOCK_LENGTH, Cluster, State, address, admin, allow_snapshots, name};
 use super::{Limits, step};
 use crate::config::Config;
-use crate::core::Limits;
 use crate::core::command::{Command, Rename};
 use crate::core::fsck::repair::FsckCommand;
 use crate::core::fsck::usage::Field;
@@ -324,7 +323,7 @@ async fn a_correction_follows_its_directory_and_applies_once() {
 #[tokio::test]
 async fn repeated_repairs_correct_more_counters_than_one_check_keeps() {
     let test = Test::new(1, 0);
-    for index in 0..=Limits::SMALL.fsck_corrections {
+    for index in 0..=crate::core::Limits::SMALL.fsck_corrections {
         let path = name(&format!("{index}/e"));
         let address = address("fixed");
         test.state().run(Command::CreateDirectory { address, path, attributes: None, require_parent: false });

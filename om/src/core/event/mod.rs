@@ -83,9 +83,9 @@ impl Tx<'_> {
         if !bucket.has_notifications || self.caller.is_other_site && self.caller.user == ozone_proto::site::PAIR_USER {
             return Ok(());
         }
-        let id = BucketId(bucket.id);
+        let (id, limits) = (BucketId(bucket.id), self.view.limits);
         let usage = self.usage(id, DirectoryId::ROOT)?;
-        if usage.events >= self.view.limits.queued_events {
+        if usage.events >= limits.queued_events {
             self.hints.push(Hint::EventsDropped { bucket: id, count: 1, reason: DropReason::QueueFull });
             return Ok(());
         }
