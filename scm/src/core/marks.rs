@@ -6,6 +6,7 @@ use ozone_consensus::executor::Stamp;
 use ozone_consensus::timeline::Mark;
 use ozone_kvstore::{Batch, Read, Result};
 
+use super::node::open_containers;
 use super::{Hint, Outcome, Reply, adoption};
 use crate::tables::marks::{self, NodeMark, TIMELINE};
 use crate::tables::node;
@@ -123,12 +124,23 @@ fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut
         next.has_only_lost_marks =
             progress.saves_at_start == 0 && (stored.rolled_back_ms == 0 || stored.has_only_lost_marks);
         next.rolled_back_ms = stamp.now_ms.max(1);
-        next.last_container = Sequence::Container.last(view)?;
+        next.last_container = last_container_before_start(view, progress.node)?;
     }
     if next != stored {
         next.put(rows, progress.node);
     }
     Ok(())
+}
+
+/// Returns the highest ID of a container that `node` may have had before its registered incarnation started.
+///
+/// A start is recorded some time after the registration, and containers are opened in between. They have lost nothing,
+/// and may stay open for good, which would keep the datanode from being verified.
+fn last_container_before_start(view: &dyn Read, node: DatanodeId) -> Result<u64> {
+    match open_containers(view, node)?.iter().map(|container| container.id.get()).min() {
+        Some(first_open) => Ok(first_open - 1),
+        None => Sequence::Container.last(view),
+    }
 }
 
 /// Skips all IDs that the lost history may have issued, and begins the adoption of the reported containers.

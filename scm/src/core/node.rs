@@ -74,6 +74,14 @@ fn invalidate_unsynced_packings(view: &dyn Read, node: DatanodeId, rows: &mut Ba
     Ok(())
 }
 
+/// Returns the OPEN containers of which `node` is a member. All were opened after its registered incarnation started.
+pub(super) fn open_containers(view: &dyn Read, node: DatanodeId) -> Result<Vec<Container>> {
+    let mut open = container::in_phase(view, Phase::Filling, None)?;
+    open.extend(container::in_phase(view, Phase::Spent, None)?);
+    open.retain(|container| container.has_member(node));
+    Ok(open)
+}
+
 pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<Outcome> {
     let before = node::get(view, node.id)?;
     node.registered_ms = before.as_ref().map_or(stamp.now_ms, |before| before.registered_ms);
@@ -92,14 +100,10 @@ pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<
     }
     let has_restarted = before.is_some_and(|before| before.incarnation != node.incarnation);
     if has_restarted {
-        for phase in [Phase::Filling, Phase::Spent] {
-            for before in container::in_phase(view, phase, None)? {
-                if before.has_member(node.id) {
-                    let after = Container { state: ContainerState::Closing, ..before.clone() };
-                    after.put(&mut rows, Some(&before));
-                    closed.push(before.id);
-                }
-            }
+        for before in open_containers(view, node.id)? {
+            let after = Container { state: ContainerState::Closing, ..before.clone() };
+            after.put(&mut rows, Some(&before));
+            closed.push(before.id);
         }
         invalidate_unsynced_packings(view, node.id, &mut rows)?;
     }

@@ -169,17 +169,25 @@ pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMa
     if nodes == previous {
         return Ok(rolled_back);
     }
-    for (node, _) in nodes.iter().filter(|(node, last)| previous.get(node) != Some(last)) {
-        tracing::warn!(
-            datanode = %node, address = %scm.datanode_address(*node),
-            "datanode started on older files; its replicas are repaired from the others"
-        );
+    for (node, mark) in rolled_back.iter().filter(|(node, mark)| previous.get(node) != Some(&mark.last_container)) {
+        let address = scm.datanode_address(*node);
+        match mark.has_only_lost_marks {
+            true => tracing::warn!(
+                datanode = %node, %address,
+                "datanode started without its data directory, as after a reinstallation; verifying its replicas"
+            ),
+            false => tracing::warn!(
+                datanode = %node, %address,
+                "datanode started on older files; its replicas are repaired from the others"
+            ),
+        }
     }
     let affected = tokio::task::spawn_blocking(move || find_affected(&view, nodes))
         .await
         .map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?
         .map_err(storage_error)?;
-    if affected.count > 0 {
+    // Lost marks say nothing about the age of the disks, so they are no reason to expect a loss.
+    if affected.count > 0 && rolled_back.iter().any(|(_, mark)| !mark.has_only_lost_marks) {
         tracing::error!(
             containers = affected.count,
             "too many datanodes of these containers started on older files, so recent blocks and deletes may be lost. \

@@ -318,6 +318,38 @@ async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_
 }
 
 #[tokio::test]
+async fn container_opened_before_a_start_is_logged_is_not_affected() {
+    let saved = |saves| wire::NodeMarks { saves, saves_at_start: saves, ..Default::default() };
+    // Datanodes with older marks stay listed, and datanodes without marks are cleared.
+    for (saves, listed) in [(9, 3), (0, 0)] {
+        let fixture = Fixture::start(empty_store()).await;
+        let are_logged = |incarnation: u8| {
+            let ids = [1, 2, 3].map(|number| ozone_common::id::DatanodeId::from_bytes([number; 16]));
+            let stored = ids.map(|id| marks::node(&*fixture.scm.log.store(), id).unwrap());
+            std::future::ready(stored.iter().all(|mark| mark.incarnation.first() == Some(&incarnation)))
+        };
+        let nodes = fixture.connect_three(1, saved(10)).await;
+        wait_until("the first starts are logged", || are_logged(1)).await;
+        drop(nodes);
+        wait_until("the streams end", || async { fixture.scm.queues.nodes().is_empty() }).await;
+
+        *fixture.log.refuses.lock() = Some(|command| matches!(command, Command::Marks(MarkChange::RecordNodes(_))));
+        let nodes = fixture.connect_three(2, saved(saves)).await;
+        let _heartbeats = Vec::from_iter(nodes.iter().map(|node| repeat_report(node, empty_report())));
+        let container = fixture.allocate(None).await.unwrap().ranges[0].container;
+        nodes[0].reports.send(report_with_replica(container)).await.unwrap();
+        let is_reported =
+            || crate::core::invariants::containers(&*fixture.scm.log.store()).unwrap().values().any(|c| c.reported);
+        wait_until("the container is reported", || async { is_reported() }).await;
+        *fixture.log.refuses.lock() = None;
+        wait_until("the second starts are logged", || are_logged(2)).await;
+
+        assert_eq!(fixture.status().await.affected_containers, 0, "{saves}");
+        wait_until("the list is final", || async { fixture.status().await.datanodes.len() == listed }).await;
+    }
+}
+
+#[tokio::test]
 async fn datanode_gets_marks_only_after_its_start_is_logged() {
     let fixture = Fixture::start(empty_store()).await;
     let report = |saves| NodeReport {

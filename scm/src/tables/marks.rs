@@ -41,7 +41,7 @@ pub struct NodeMark {
     /// When the datanode was found to have started on older files, in UTC milliseconds; 0 if it was not.
     #[prost(uint64, tag = "3")]
     pub rolled_back_ms: u64,
-    /// The last container ID at that time. Later containers are not affected.
+    /// The last container that may predate that start. Later containers are not affected.
     #[prost(uint64, tag = "4")]
     pub last_container: u64,
     /// Whether the datanode had no marks at all, as after a reinstallation, and has never had older ones since. Stored
