@@ -23,7 +23,7 @@ use super::term::TermGuard;
 use crate::disks::Disks;
 use crate::metrics::HeartbeatMetrics;
 use crate::replication::Replicator;
-use crate::store::{LocalRange, Store};
+use crate::store::{LocalRange, ReplicaCondition, Store};
 
 /// LIMIT: maximum number of running commands. At the limit, no more commands are read from the streams.
 const COMMANDS_MAX: usize = 256;
@@ -160,7 +160,10 @@ impl CommandExecutor {
     async fn execute_close(self: &Arc<Self>, term: u64, command: &CloseContainer) -> Result<()> {
         let container = container_id(command.container)?;
         self.check_term(term).await?;
-        tracing::info!(%container, epoch = command.epoch, term, "closing a container at the SCM's request");
+        // The SCM repeats the command for as long as a container has only placeholders.
+        if self.store.replica_condition(container) != ReplicaCondition::Closed {
+            tracing::info!(%container, epoch = command.epoch, term, "closing a container at the SCM's request");
+        }
         let (sender, done) = oneshot::channel();
         let CloseContainer { epoch, members, opened_ms, .. } = command;
         self.store.close_container(container, *epoch, (members, *opened_ms), send_result(sender));
