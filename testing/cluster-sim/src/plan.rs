@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ozone_client::Tuning;
 use ozone_common::config::ByteSize;
+use ozone_om::core::Limits;
 
 use crate::cluster::Group;
 use crate::random::Random;
@@ -88,6 +89,10 @@ pub struct Plan {
     /// The number of backups that an admin starts during that time, on average.
     pub backups: u32,
     pub restore: Option<Restore>,
+    /// Whether a client restores snapshots during that time.
+    pub has_restorer: bool,
+    /// Whether a few keys fill the OM's pages and batches.
+    pub has_small_limits: bool,
     /// Whether no timer is shortened. Otherwise deleted data and abandoned writes are reclaimed within two minutes.
     pub has_default_timers: bool,
     /// The settings of all roles that differ from the defaults, as `--set` takes them. Later entries take precedence.
@@ -113,6 +118,8 @@ impl Plan {
             has_faults: true,
             backups: 0,
             restore: None,
+            has_restorer: false,
+            has_small_limits: false,
             has_default_timers: false,
             settings: Vec::new(),
             tuning: Tuning {
@@ -155,7 +162,14 @@ impl Plan {
             plan.backups = random.range(1..=6) as u32;
             plan.restore = random.chance(0.5).then(|| Restore::new(&random));
         }
+        plan.has_restorer = random.chance(if plan.backups > 0 { 0.7 } else { 0.3 });
+        plan.has_small_limits = random.chance(0.5);
         plan
+    }
+
+    /// Returns the limits of all OMs.
+    pub fn limits(&self) -> &'static Limits {
+        if self.has_small_limits { &Limits::SMALL } else { &Limits::PRODUCTION }
     }
 
     /// Changes a setting of all roles, such as `scm.container_size`.

@@ -15,7 +15,7 @@ use super::volumes::{self, BLOCKS, block_name, leading_id};
 use super::{CALL_TIMEOUT, members};
 use crate::cluster::{Cluster, Group};
 
-/// The tables of the OM that have rows only for keys, uploads, snapshots and their pending deletes.
+/// The tables of the OM that have rows only for keys, uploads, snapshots, restores and their pending deletes.
 const OM_TABLES: &[Table] = &[
     om::key::TABLE,
     om::value::TABLE,
@@ -33,6 +33,10 @@ const OM_TABLES: &[Table] = &[
     om::deleted::PARTS,
     om::deleted::DIRECTORIES,
     om::pinned::TABLE,
+    om::shared::TABLE,
+    om::snapshot_restore::TABLE,
+    om::snapshot_restore::PROGRESS,
+    om::snapshot_restore::SKIPPED,
     om::snapshot::DELETED,
     om::work::TABLE,
     om::work::QUEUE,

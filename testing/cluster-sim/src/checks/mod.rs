@@ -19,6 +19,7 @@ mod members;
 pub mod pins;
 mod rewrites;
 mod rows;
+pub mod sharing;
 mod volumes;
 
 use std::sync::Arc;

@@ -180,6 +180,7 @@ impl Site {
         let mut settings = Settings::load(&Sources { flags, ..Sources::default() })
             .with_context(|| format!("invalid settings of {role}"))?;
         settings.set_bootstrap(true);
+        settings.om.internal_limits = self.plan.limits();
         Ok(settings)
     }
 

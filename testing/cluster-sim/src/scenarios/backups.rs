@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::{sleep, timeout};
 
-use super::steps::{wait, within};
+use super::steps::{elect_among, members, restart, wait, within};
 use crate::checks::needed;
 use crate::checks::pins::packed_containers;
+use crate::checks::sharing::{is_restoring, shared_blocks};
 use crate::cluster::Group;
 use crate::faults::Context;
 use crate::faults::backup::take_for_restore;
@@ -24,6 +26,8 @@ const BOTH: Restore = Restore {
 const REPACK_TIME: Duration = Duration::from_secs(30);
 /// The time within which the workload must have reached a situation.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// A restore of a few keys takes only milliseconds.
+const RESTORE_POLL: Duration = Duration::from_millis(2);
 
 fn plan(plan: &mut Plan, restore: Restore) {
     super::basic(plan);
@@ -54,6 +58,12 @@ pub fn plan_om(run: &mut Plan) {
 pub fn plan_scm(run: &mut Plan) {
     plan(run, Restore { groups: &[Group::Scm], loss: Loss::Hosts, follows_deletion: false, ..BOTH });
     run.oms = 1;
+}
+
+/// A client restores snapshots, in several pages each. The pin must keep the shared blocks when all keys are deleted.
+pub fn plan_sharing(run: &mut Plan) {
+    plan(run, BOTH);
+    (run.has_faults, run.has_restorer, run.has_small_limits, run.scms) = (true, true, true, 1);
 }
 
 pub fn workload(workload: &mut workload::Plan) {
@@ -95,6 +105,44 @@ pub async fn back_up_before_repacking(context: &Context) -> Result<()> {
         .await
     })
     .await
+}
+
+/// Kills the OM's leader during restores, and makes a backup that has shared blocks. Further restores then give the
+/// backup's blocks to younger rows.
+pub async fn back_up_shared_blocks(context: &Context) -> Result<()> {
+    for _ in 0..3 {
+        let (leader, followers) = members(context, Group::Om).await?;
+        await_restore().await?;
+        leader.kill();
+        elect_among(&context.cluster, &followers).await?;
+        restart(&context.cluster, &leader).await?;
+    }
+    within(TIMEOUT, "back up shared blocks", async || {
+        await_restore().await?;
+        let blocks = take_for_restore(context).await?.blocks.clone();
+        ensure!(!blocks.is_disjoint(&shared_blocks()?), "the backup has no shared block");
+        Ok(())
+    })
+    .await?;
+    wait(20).await;
+    within(TIMEOUT, "run all kinds of restores", async || {
+        for kind in ["of a bucket", "of a path", "to another path", "undone"] {
+            ensure!(report::counted(&format!("restores: {kind}")) > 0, "no restore was counted as `{kind}`");
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until a restore runs.
+async fn await_restore() -> Result<()> {
+    let started = async {
+        while !is_restoring()? {
+            sleep(RESTORE_POLL).await;
+        }
+        Ok(())
+    };
+    timeout(TIMEOUT, started).await.context("no restore has started")?
 }
 
 /// Waits until some keys have packed blocks, and a multipart upload has been completed.

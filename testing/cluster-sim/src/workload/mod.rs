@@ -1,8 +1,8 @@
 //! The workload: concurrent clients whose requests are checked against reference models.
 //!
 //! [`plan`] chooses buckets and actions, each [`actor`] sends requests, and each bucket's [`model`] checks the
-//! responses. [`files`] does the same for the filesystem. Faults may make a request fail ([`outcome`]), but never make
-//! a response wrong.
+//! responses. [`files`] does the same for the filesystem, and [`restores`] for restores from snapshots. Faults may make
+//! a request fail ([`outcome`]), but never make a response wrong.
 
 mod actor;
 mod bucket;
@@ -14,6 +14,7 @@ mod model;
 mod outcome;
 mod plan;
 mod processes;
+mod restores;
 mod timeline;
 mod workers;
 
@@ -36,6 +37,7 @@ use self::bucket::Bucket;
 use self::files::Files;
 use self::outcome::Failures;
 pub use self::plan::Plan;
+use self::restores::Restores;
 pub use self::timeline::{Period, Timeline};
 pub use self::workers::WorkerPlan;
 use self::workers::Workers;
@@ -58,6 +60,7 @@ pub type LostKeys = BTreeSet<(String, String)>;
 struct Shared {
     plan: Plan,
     buckets: Vec<Bucket>,
+    restores: Arc<Mutex<restores::Model>>,
     /// The true time of the start, and the planned duration.
     started: Duration,
     duration: Duration,
@@ -77,6 +80,7 @@ pub struct Workload {
     supervisor: JoinHandle<()>,
     workers: Workers,
     files: Files,
+    restores: Option<Restores>,
     is_deleted: bool,
 }
 
@@ -96,6 +100,7 @@ impl Workload {
         let files = Files::start(cluster, &plan.files, cluster.random(), failures).await?;
         let shared = Arc::new(Shared {
             buckets,
+            restores: Arc::default(),
             started: ozone_sim_os::now(),
             duration: cluster.plan().duration,
             bytes_left: AtomicU64::new(plan.byte_budget),
@@ -106,7 +111,11 @@ impl Workload {
         });
         let supervisor = processes::start(cluster, &shared);
         let workers = Workers::start(cluster, shared.plan.workers, shared.stopping.clone());
-        Ok(Self { cluster: cluster.clone(), supervisor, workers, shared, files, is_deleted: false })
+        let restores = match shared.plan.restores.clone() {
+            Some(plan) => Some(Restores::start(cluster, plan, shared.restores.clone(), shared.stopping.clone()).await?),
+            None => None,
+        };
+        Ok(Self { cluster: cluster.clone(), supervisor, workers, shared, files, restores, is_deleted: false })
     }
 
     /// Returns the handle with which an admin records its backups in the models.
@@ -118,6 +127,9 @@ impl Workload {
     pub async fn stop(&mut self) -> Result<()> {
         self.shared.stopping.cancel();
         self.files.stop().await?;
+        if let Some(restores) = &mut self.restores {
+            restores.stop().await?;
+        }
         let idle = async {
             while !self.shared.busy.lock().is_empty() {
                 sleep(STOP_POLL).await;
@@ -171,6 +183,9 @@ impl Workload {
             actor.client.shutdown().await;
             done.send(()).expect("the director waits for the verifier");
         });
+        if let Some(restores) = &self.restores {
+            restores.verify(!lost.is_empty()).await?;
+        }
         self.files.verify(lost).await?;
         finished.await.context("the verifier has died")
     }
@@ -178,6 +193,7 @@ impl Workload {
     /// Expects everything to be as it was during a backup, which the OM now runs on. The clients must have ended.
     pub async fn rewind(&mut self, period: &Period) -> Result<()> {
         self.shared.buckets.iter().zip(&period.buckets).for_each(|(bucket, period)| bucket.model().rewind(period));
+        self.shared.restores.lock().rewind(&period.restores);
         self.is_deleted = false;
         self.refresh_buckets().await?;
         self.files.rewind(period.files).await
@@ -189,7 +205,7 @@ impl Workload {
             return self.read_back(LostKeys::new()).await;
         }
         let mut plan = self.shared.plan.clone();
-        (plan.clients, plan.files.clients, plan.workers.count) = (0, 0, 0);
+        (plan.clients, plan.files.clients, plan.workers.count, plan.restores) = (0, 0, 0, None);
         *self = Self::start(&self.cluster, plan).await?;
         self.stop().await?;
         self.verify().await
@@ -201,8 +217,11 @@ impl Workload {
             return Ok(());
         }
         self.files.delete_all().await?;
+        if let Some(restores) = &self.restores {
+            restores.delete_all().await?;
+        }
         for bucket in &self.shared.buckets {
-            cleanup::delete_bucket(&self.cluster, bucket).await?;
+            cleanup::delete_bucket(&self.cluster, &bucket.address().unwrap_or_default()).await?;
         }
         let request = om::DeleteVolume { volume: bucket::VOLUME.into() };
         self.cluster.admin().delete_volume(&self.cluster.context(TIMEOUT), request).await?;

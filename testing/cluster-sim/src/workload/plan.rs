@@ -6,7 +6,7 @@ use std::time::Duration;
 use ozone_common::config::ByteSize;
 
 use super::model::Versioning;
-use super::{WorkerPlan, files};
+use super::{WorkerPlan, files, restores};
 use crate::random::Random;
 
 const KIB: u64 = 1 << 10;
@@ -106,6 +106,7 @@ pub struct Plan {
     pub kills: u32,
     pub files: files::Plan,
     pub workers: WorkerPlan,
+    pub restores: Option<restores::Plan>,
 }
 
 impl Plan {
@@ -116,6 +117,7 @@ impl Plan {
         let replications = Vec::from_iter(fitting.map(|(_, config)| config));
         let (clients, tasks_per_client) = (random.range(2..=4) as u32, random.range(1..=2) as u32);
         let rounds = random.log_range(60..=240) as u32 / (clients * tasks_per_client);
+        let restores = run.has_restorer.then(|| restores::Plan::new(random, &replications, run.duration));
         Self {
             buckets: (0..random.range(1..=3)).map(|_| BucketPlan::new(random, &replications)).collect(),
             replications,
@@ -128,6 +130,7 @@ impl Plan {
             kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
             files: files::Plan::new(&random.fork()),
             workers: WorkerPlan::default(),
+            restores,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::files::Recorder;
-use super::{Shared, model};
+use super::{Shared, model, restores};
 
 /// A handle to the models of a workload.
 pub struct Timeline {
@@ -15,6 +15,7 @@ pub struct Timeline {
 pub struct Period {
     pub(super) buckets: Vec<model::Period>,
     pub(super) files: usize,
+    pub(super) restores: restores::Period,
 }
 
 impl Timeline {
@@ -22,9 +23,11 @@ impl Timeline {
     pub async fn record<T>(&self, work: impl Future<Output = T>) -> (T, Period) {
         let mut buckets = Vec::from_iter(self.shared.buckets.iter().map(|bucket| bucket.model().begin_period()));
         let files = self.files.lock().history.begin_period();
+        let mut restores = self.shared.restores.lock().begin_period();
         let result = work.await;
+        self.shared.restores.lock().end_period(&mut restores);
         self.shared.buckets.iter().zip(&mut buckets).for_each(|(bucket, period)| bucket.model().end_period(period));
         self.files.lock().history.end_period();
-        (result, Period { buckets, files })
+        (result, Period { buckets, files, restores })
     }
 }
