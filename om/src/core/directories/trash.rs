@@ -18,11 +18,11 @@ use ozone_common::name::{BucketName, KeyName, PURGED_HOME, VolumeName, trash_hom
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::GroupTime;
-use ozone_iam::TrashPath;
+use ozone_iam::{TrashPath, may_contain_trash};
 use ozone_kvstore::{Direction, Read};
 
 use super::inherit::{self, NewAttributes, NewEntry};
-use super::path::{Directory, Entry};
+use super::path::{Directory, Entry, entry_path};
 use super::tree::{Arrival, find_file_or_directory};
 use super::{children, original, stat};
 use crate::core::buckets::quota::is_nearly_full;
@@ -72,6 +72,36 @@ pub(crate) fn is_hidden(
         }
     }
     Ok(false)
+}
+
+/// Fails if a move of `row` to `path` puts a directory with snapshots into a trash, which could then not be emptied. A
+/// directory that becomes `user` or `user/USER` can bring a whole trash with it.
+pub(crate) fn keep_snapshots_out(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    row: &KeyRow,
+    path: &[u8],
+) -> Result<(), CoreError> {
+    if !row.is_subdirectory() || TrashPath::parse(path).is_some() {
+        return tx.require_no_snapshots(bucket, row);
+    }
+    let id = DirectoryId(row.directory);
+    let directory = [path.strip_suffix(b"/").unwrap_or(path), b"/"].concat();
+    if !may_contain_trash(&directory) || tx.usage(bucket, id)?.snapshots == 0 {
+        return Ok(());
+    }
+    let trash = [&directory, TRASH.as_bytes(), b"/"].concat();
+    let page = match TrashPath::parse(&trash) {
+        Some(_) => children::named(tx.view, (bucket, id), (b"", 1), &[trash.clone().into()])?,
+        None => children::page(tx.view, (bucket, id), b"", tx.view.limits.tree_paths, None)?,
+    };
+    if page.truncated {
+        return tx.require_no_snapshots(bucket, row);
+    }
+    page.rows.into_iter().try_for_each(|(name, child)| {
+        let path = [&directory[..], &entry_path(&[], &name)].concat();
+        keep_snapshots_out(tx, bucket, &decode(key::TABLE, child)?, &path)
+    })
 }
 
 /// Checks that an entry stays protected if it moves to `path` below `ancestors`, and that is in a trash.

@@ -128,11 +128,7 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     let UpdateDirectory { address, path, .. } = update;
     let bucket = tx.bucket(address)?;
     let (source, _) = link::follow(tx.view, address)?;
-    let rights =
-        QuotaRights::on_bucket(tx.view, &tx.caller, source.as_ref().unwrap_or(address).volume.as_str(), &bucket)?;
-    if !rights.is_admin {
-        tx.caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
-    }
+    let rights = QuotaRights::on_directories(tx.view, &tx.caller, source.as_ref().unwrap_or(address), &bucket)?;
     require_fso_layout(&bucket, address)?;
     check_writable(&bucket, path.as_bytes())?;
     let Entry { location, row } =
@@ -145,8 +141,10 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
     if let Some(is_allowed) = update.snapshottable {
         tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
     }
-    // An implicit directory would be removed with its last key and lose these properties.
-    tx.make_explicit(id, &location.name, &row)?;
+    // An implicit directory would be removed with its last key and lose these properties. The row that snapshots show
+    // takes the old ones along.
+    let row = KeyRow { implicit: false, ..tx.supersede(id, &location.name, &row)? };
+    tx.put_row(id, &location.name, &row)?;
     let usage = tx.usage(id, directory)?;
     usage.quota_bytes = rights.change(usage.quota_bytes, &mut usage.admin_quota_bytes, update.quota_bytes, "bytes")?;
     usage.quota_names = rights.change(usage.quota_names, &mut usage.admin_quota_names, update.quota_names, "names")?;
@@ -155,6 +153,15 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
 
 /// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
 pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> {
+    rename_with(tx, rename, check_name)
+}
+
+/// Like [`rename`], with another check of the new name.
+pub(crate) fn rename_with(
+    tx: &mut Tx<'_>,
+    rename: &Rename,
+    check_name: fn(&BucketRow, &[u8]) -> Result<(), Error>,
+) -> Result<Op, CoreError> {
     let Rename { address, from, to, replace, key_only, if_from, if_to, call_id } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
@@ -205,9 +212,7 @@ pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> 
     }
     trash::check_destination(tx, &bucket, to, &ancestors)?;
     let in_trash = TrashPath::parse(to.as_bytes());
-    if in_trash.is_some() {
-        tx.require_no_snapshots(id, &source.row)?;
-    }
+    trash::keep_snapshots_out(tx, id, &source.row, to.as_bytes())?;
     tx.check_contents((address, &bucket, from), &source.row, Destination::Path(to))?;
     tx.enqueue_path_events(&bucket, &source.row, from, Some(to))?;
     let location = EntryLocation { name: target, ancestors };
@@ -259,7 +264,7 @@ impl Tx<'_> {
             foreign_id: String::new(),
             ..self.supersede(id, &source.location.name, &source.row)?
         };
-        self.batch.delete(key::TABLE, key::key(id, &source.location.name));
+        self.delete_row(id, &source.location.name, &source.row)?;
         self.count_entry(id, &source.location, &source.row, Sign::Subtract)?;
         self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&contents))?;
         self.put_row(id, &to.name, &row)?;
