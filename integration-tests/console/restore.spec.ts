@@ -97,10 +97,15 @@ test("everything was overwritten with the owner's key, and is restored", async (
   await submit(page, "Done");
   await page.getByRole("link", { name: "Snapshots" }).click();
   await expect(rows(page, "Restores")).toHaveText([/^The whole bucketauto-.*Done9/]);
-  await expect(rows(page, "Snapshots").filter({ hasText: "Before a restore" })).toHaveCount(1);
+  const undoSnapshot = rows(page, "Snapshots").filter({ hasText: "Before a restore" });
+  await expect(undoSnapshot).toHaveCount(1);
+  await undoSnapshot.getByRole("button", { name: /^Delete/ }).click();
+  await expect(dialog(page)).toContainText("can then no longer be undone");
+  await submit(page, "Cancel");
   await checkPage(page, "snapshots-scheduled");
   await page.getByRole("button", { name: /^Details of restore/ }).click();
   await submit(page, "Undo");
+  await expect(dryRun(page)).toContainText(/The state before restore \d+/);
   await checkPage(page, "restore-undo");
   await restore(page, "1 created, 1 replaced, 7 deleted", "Undo restore");
   expect(await contents(cluster, "vault")).toEqual(damaged);
@@ -135,6 +140,9 @@ test("a key, a prefix and a folder are restored, in place or to another path", a
 
   await page.getByRole("searchbox").clear();
   await button(page, "Restore this folder").click();
+  await page.getByLabel("Restore to another path").fill("/copy");
+  await expect(dryRun(page).getByRole("alert")).toContainText("leading slash");
+  await expect(dialog(page).getByRole("button", { name: "Restore" })).toBeDisabled();
   await page.getByLabel("Restore to another path").fill("copy/");
   await restore(page, "2 created");
   await check({ "copy/a1": "old", "copy/b1": "old" });
@@ -159,9 +167,10 @@ test.describe("in another time zone", () => {
     await putSetting(cluster, "rewound", "versioning", versioning);
     const original = { edited: "old", removed: "old" };
     await write(cluster, "rewound", original);
-    // The field takes whole seconds.
-    const time = Math.ceil((Date.now() + 1) / 1000) * 1000;
-    await expect.poll(() => Date.now()).toBeGreaterThan(time);
+    // The time that the browser displays for the last object must include it, although it lacks the milliseconds.
+    const modified = elements(await cluster.s3("GET", "rewound"), "LastModified").map((it = "") => Date.parse(it));
+    const time = Math.floor(Math.max(...modified) / 1000) * 1000;
+    await expect.poll(() => Date.now()).toBeGreaterThan(time + 1000);
     await write(cluster, "rewound", { edited: "new", added: "new" });
     await cluster.s3("DELETE", "rewound/removed");
     const versions = async () => elements(await cluster.s3("GET", "rewound", { query: { versions: "" } }), "VersionId");
@@ -180,6 +189,54 @@ test.describe("in another time zone", () => {
     expect(after).toEqual(expect.arrayContaining(before));
     expect(after).toHaveLength(before.length + 3);
   });
+});
+
+test("a listed time selects its snapshot, and only confirmed changes are made", async ({ page, cluster, logIn }) => {
+  await cluster.s3("PUT", "confirmed");
+  await write(cluster, "confirmed", { edited: "old", listed: "old" });
+  await cluster.ozone("sh", "snapshot", "create", "/s3v/confirmed", "noon");
+  await write(cluster, "confirmed", { edited: "new", listed: "new" });
+  await logIn("/buckets/s3v/confirmed/snapshots");
+  const created = (await rows(page, "Snapshots").locator("time").getAttribute("datetime")) ?? "";
+  await button(page, "Restore as of a time").click();
+  await dialog(page).getByLabel("Time").fill(created.slice(0, 19).replace(/:00$/, ""));
+  await expect(dryRun(page)).toContainText(/Fromnoon .*2 replaced/);
+
+  await write(cluster, "confirmed", { edited: "newer", unlisted: "newer" });
+  await submit(page, "Restore");
+  await expect(dialog(page).getByRole("status")).toContainText("has ended, but has skipped 2 changes");
+  await expect(rows(page, "Skipped changes")).toHaveText([/^editedReplace/, /^unlistedDelete/]);
+  expect(await contents(cluster, "confirmed")).toEqual({ edited: "newer", listed: "old", unlisted: "newer" });
+
+  await cluster.ozone("sh", "snapshot", "delete", "/s3v/confirmed", "noon");
+  await page.goto("/buckets/s3v/confirmed?prefix=.snapshot/noon/");
+  await expect(page.getByRole("alert")).toContainText("has no snapshot");
+  await expect(button(page, "Restore this bucket")).toHaveCount(0);
+});
+
+test("a dry run names the erased versions and the end of the history", async ({ page, cluster, logIn }) => {
+  const nextSecond = async () => {
+    const now = new Date();
+    await expect.poll(() => Date.now()).toBeGreaterThan(now.getTime() + 1000);
+    return now.toISOString().slice(0, 19).replace(/:00$/, "");
+  };
+  await cluster.s3("PUT", "erased");
+  await cluster.ozone("sh", "snapshot", "create", "/s3v/erased", "empty");
+  const early = await nextSecond();
+  await cluster.ozone("sh", "bucket", "update", "/s3v/erased", "--versioning", "enabled");
+  const { headers } = await cluster.s3Response("PUT", "erased/contract", { body: "signed" });
+  const signed = await nextSecond();
+  await write(cluster, "erased", { contract: "amended" });
+  await cluster.s3("DELETE", "erased/contract", { query: { versionId: headers.get("x-amz-version-id") ?? "" } });
+
+  await logIn("/buckets/s3v/erased");
+  await button(page, "Restore as of a time").click();
+  await dialog(page).getByLabel("Time").fill(signed);
+  await expect(rows(page, "Changes to skip")).toHaveText([/^contract.*erased/]);
+  await expect(dryRun(page)).not.toContainText("nothing differs");
+  await checkPage(page, "restore-erased");
+  await dialog(page).getByLabel("Time").fill(early);
+  await expect(dryRun(page)).toContainText(/Fromempty .*The versions do not reach the requested time/);
 });
 
 test("a restore names what it refuses and what it skips", async ({ page, cluster, logIn }) => {
@@ -291,6 +348,15 @@ test("a bucket inherits its volume's schedule, and shortening needs consent", as
   await button(page, "Remove schedule").click();
   await expect(dialog(page)).toContainText("It keeps 24 hourly, 7 daily");
   await submit(page, "Remove schedule");
+  await expect(card).toContainText("Inherited from the volume timed");
+
+  await button(page, "Exempt bucket").click();
+  await expect(dialog(page)).toContainText("The existing ones are deleted");
+  await dialog(page).getByRole("button", { name: "Exempt bucket" }).click();
+  await expect(card).toContainText("An admin has exempted this bucket");
+  expect(await stored("/timed/data")).toContain("exempt");
+  await button(page, "End exemption").click();
+  await dialog(page).getByRole("button", { name: "End exemption" }).click();
   await expect(card).toContainText("Inherited from the volume timed");
   await page.goto("/volumes");
   await chooseAction(page, "timed", "Snapshot schedule");

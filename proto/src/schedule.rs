@@ -56,6 +56,16 @@ impl SnapshotSchedule {
         Err(Error::invalid(format!("invalid snapshot schedule: {reason}")))
     }
 
+    /// Returns the own schedule of a bucket that an admin has exempted from its volume's default.
+    pub const fn exemption() -> Self {
+        Self { tiers: Vec::new(), is_protected: true }
+    }
+
+    /// Returns whether this is an [exemption](Self::exemption), which keeps no snapshots.
+    pub const fn is_exemption(&self) -> bool {
+        self.tiers.is_empty()
+    }
+
     /// Returns whether this schedule keeps every snapshot that `other` keeps.
     pub fn covers(&self, other: &Self) -> bool {
         other
@@ -65,12 +75,12 @@ impl SnapshotSchedule {
     }
 
     /// Returns the schedule that applies to a bucket. Its `own` replaces the volume's `default`, unless that would let
-    /// an owner shorten an admin's.
+    /// an owner shorten an admin's. No schedule applies to an exempt bucket.
     pub fn effective(own: Option<&Self>, default: Option<&Self>) -> Option<Self> {
-        let (Some(own), Some(default)) = (own, default) else { return own.or(default).cloned() };
-        if own.is_protected || !default.is_protected {
-            return Some(own.clone());
-        }
+        let Some(own) = own else { return default.cloned() };
+        let Some(default) = default.filter(|default| default.is_protected && !own.is_protected) else {
+            return (!own.is_exemption()).then(|| own.clone());
+        };
         let mut tiers = [&own.tiers[..], &default.tiers[..]].concat();
         tiers.sort_unstable_by_key(|tier| (tier.interval_ms, std::cmp::Reverse(tier.keep)));
         tiers.dedup_by_key(|tier| tier.interval_ms);
@@ -127,5 +137,14 @@ mod tests {
         let merged = effective(&own, &admins);
         assert_eq!(merged, protected(&schedule(&[(HOUR_MS, 24), (DAY_MS, 7), (WEEK_MS, 4)]).unwrap()));
         assert!(merged.covers(&own) && merged.covers(&default) && !own.covers(&default));
+    }
+
+    #[test]
+    fn only_an_admins_exemption_ends_her_default() {
+        let default = SnapshotSchedule { is_protected: true, ..schedule(&[(HOUR_MS, 24)]).unwrap() };
+        let effective = |own, default| SnapshotSchedule::effective(Some(&own), default);
+        assert_eq!(effective(SnapshotSchedule::exemption(), Some(&default)), None);
+        assert_eq!(effective(SnapshotSchedule::exemption(), None), None);
+        assert_eq!(effective(SnapshotSchedule::default(), Some(&default)).as_ref(), Some(&default));
     }
 }

@@ -1,4 +1,4 @@
-//! `ozone sh snapshot schedule`: sets, shows and removes the snapshot schedule of a bucket, or a volume's default.
+//! `ozone sh snapshot schedule`: manages the snapshot schedule of a bucket, or a volume's default.
 
 use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
@@ -42,9 +42,21 @@ pub enum Command {
         #[arg(value_parser = address::parser())]
         address: Address,
     },
-    /// Remove a schedule
+    /// Exempt a bucket from its volume's default, and delete its scheduled snapshots
     ///
-    /// Its snapshots stay until you delete them, or until another schedule applies, such as the volume's default.
+    /// Only an admin can do this. The exemption replaces the bucket's own schedule, and `set` or `remove` ends it.
+    Exempt {
+        /// Address of the bucket, as /VOLUME/BUCKET
+        #[arg(value_parser = address::parser())]
+        bucket: Address,
+        /// Do not ask for confirmation if the bucket has scheduled snapshots
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Remove a schedule or an exemption
+    ///
+    /// The snapshots stay until you delete them, or until another schedule applies, such as the volume's default. The
+    /// command fails if the bucket or volume has no schedule of its own.
     Remove {
         /// Address of the bucket or volume, as /VOLUME[/BUCKET]
         #[arg(value_parser = address::parser())]
@@ -93,6 +105,10 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let (address, change) = match &self {
             Self::Set { address, tiers, yes } => (address, Some((Some(tiers.schedule()?), *yes))),
+            Self::Exempt { bucket, yes } => {
+                bucket.require_bucket()?;
+                (bucket, Some((Some(SnapshotSchedule::exemption()), *yes)))
+            }
             Self::Remove { address, yes } => (address, Some((None, *yes))),
             Self::Show { address } => (address, None),
         };
@@ -109,7 +125,7 @@ impl Command {
             let request = om::SetSnapshotSchedule { bucket: Some(target.clone()), schedule };
             let after = connection.client.set_snapshot_schedule(&connection.context(), request).await?;
             show(output, address, &after)?;
-            if before.own.is_some() && after.own.is_none() && after.effective.is_none() {
+            if before.effective.is_some() && after.own.is_none() && after.effective.is_none() {
                 output.line("the snapshots of the removed schedule stay until you delete them")?;
             }
             Ok(())
@@ -131,9 +147,18 @@ async fn loss(
     new: Option<SnapshotSchedule>,
 ) -> Result<Option<String>> {
     let is_admin = connection.client.get_caller(&connection.context(), om::GetCaller {}).await?.admin;
-    if !is_admin && before.own.as_ref().is_some_and(|own| own.is_protected) {
+    let is_exemption = new.as_ref().is_some_and(SnapshotSchedule::is_exemption);
+    let needs_admin = is_exemption || before.own.as_ref().is_some_and(|own| own.is_protected);
+    if needs_admin && !is_admin || new.is_none() && before.own.is_none() {
         // The OM refuses the change, so a question would only mislead.
         return Ok(None);
+    }
+    if is_exemption {
+        let count = count_scheduled(connection, target).await?;
+        let count = count.map_or_else(|| Some(String::new()), |count| (count != 0).then(|| format!(" ({count})")));
+        return Ok(
+            count.map(|count| format!("this deletes the scheduled snapshots of {}{count} for good", target.path()))
+        );
     }
     let new = new.map(|new| SnapshotSchedule { is_protected: is_admin, ..new });
     if !target.bucket.is_empty() {
@@ -174,12 +199,7 @@ async fn bucket_loss(
     if let Some(before) = before {
         return Ok(shortening(&bucket.path(), before, &after));
     }
-    let snapshots = match snapshot::fetch_all(connection, bucket).await {
-        // An admin may set the schedule of a bucket whose policy hides its contents.
-        Err(error) if error.downcast_ref().is_some_and(is_denied) => return Ok(None),
-        snapshots => snapshots?,
-    };
-    let count = snapshots.iter().filter(|snapshot| snapshot.origin() == SnapshotOrigin::Schedule).count();
+    let count = count_scheduled(connection, bucket).await?.unwrap_or(0);
     Ok((count != 0).then(|| {
         format!(
             "{} has snapshots of an earlier schedule ({count}), which expire unless the schedule `{}` keeps them",
@@ -187,6 +207,15 @@ async fn bucket_loss(
             describe_schedule(&after)
         )
     }))
+}
+
+/// Returns the number of a bucket's scheduled snapshots, or `None` if the caller may not list them.
+async fn count_scheduled(connection: &Connection, bucket: &om::BucketAddress) -> Result<Option<usize>> {
+    match snapshot::fetch_all(connection, bucket).await {
+        // An admin may set the schedule of a bucket whose policy hides its contents.
+        Err(error) if error.downcast_ref().is_some_and(is_denied) => Ok(None),
+        snapshots => Ok(Some(snapshots?.iter().filter(|it| it.origin() == SnapshotOrigin::Schedule).count())),
+    }
 }
 
 fn is_denied(error: &Error) -> bool {
@@ -202,7 +231,8 @@ fn shortening(path: &str, old: &SnapshotSchedule, new: &SnapshotSchedule) -> Opt
 
 fn show(output: Output, address: &Address, info: &SnapshotScheduleInfo) -> Result<()> {
     let json = InfoJson {
-        own: info.own.as_ref().map(ScheduleJson::from),
+        own: info.own.as_ref().filter(|own| !own.is_exemption()).map(ScheduleJson::from),
+        exempt: info.own.as_ref().is_some_and(SnapshotSchedule::is_exemption),
         volume_default: info.volume_default.as_ref().map(ScheduleJson::from),
         effective: info.effective.as_ref().map(ScheduleJson::from),
         next_time: (info.next_ms != 0).then(|| render::time(info.next_ms)),
@@ -215,6 +245,9 @@ fn describe(address: &Address, info: &SnapshotScheduleInfo) -> String {
     let Some(schedule) = info.effective.as_ref().or(info.own.as_ref()) else {
         return format!("{address} has no snapshot schedule");
     };
+    if schedule.is_exemption() {
+        return format!("{address} is exempt from its volume's default, and keeps no scheduled snapshots");
+    }
     let origin = match (&info.own, &info.volume_default) {
         _ if address.bucket.is_none() => " (the default for its buckets)".to_owned(),
         (None, _) => " (the volume's default)".to_owned(),
@@ -239,6 +272,7 @@ fn describe(address: &Address, info: &SnapshotScheduleInfo) -> String {
 #[serde(rename_all = "camelCase")]
 struct InfoJson<'a> {
     own: Option<ScheduleJson>,
+    exempt: bool,
     volume_default: Option<ScheduleJson>,
     effective: Option<ScheduleJson>,
     next_time: Option<String>,

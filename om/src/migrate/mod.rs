@@ -27,7 +27,7 @@ use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Policy;
 use ozone_kvstore::Read;
-use ozone_proto::om::v1::{Definition, SettingKind, definition::Value, om_response::Op};
+use ozone_proto::om::v1::{Definition, SettingKind, SnapshotSchedule, definition::Value, om_response::Op};
 
 pub(crate) use self::access::{
     accepted_access, is_accepted, joins_names, keeps_public_entries, steps_before_acceptance,
@@ -40,6 +40,8 @@ pub(crate) use self::trash::{BucketNames, note_trash_link};
 use crate::core::CoreError;
 use crate::core::command::{Address, Command};
 use crate::core::transaction::{Tx, empty_response};
+use crate::core::versions::periods::lacks_history;
+use crate::core::work::encryption::{adopt_default, has_unrecorded_default};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::{LAYOUT, LAYOUT_FLOOR, decode};
 
@@ -54,12 +56,16 @@ pub enum Step {
     IndexRules(BucketId),
     /// Adds the multipart uploads to the index by age.
     IndexUploads,
+    /// Starts to encrypt the older objects of a bucket that has a default encryption.
+    EncryptObjects(BucketId),
     /// Stores the presumed author of a bucket's rules.
     StoreAuthor(BucketId, SettingKind),
     /// Gives a bucket's binding to Ranger to its name.
     NameBinding(BucketId),
     /// Stores the public access block under which a bucket's public ACL entries keep working.
     KeepPublicEntries(BucketId),
+    /// Begins the history of a versioned bucket.
+    BeginHistory(BucketId),
     /// Records that an admin has accepted the current access rules.
     AcceptAccess,
 }
@@ -75,9 +81,11 @@ impl Step {
             Self::CountKeys(id) => of_bucket(id, &|row| Ok(lacks_statistics(row))),
             Self::IndexRules(id) => of_bucket(id, &|row| expiry::has_unindexed_rules(view, row)),
             Self::IndexUploads => expiry::has_unindexed_uploads(view),
+            Self::EncryptObjects(id) => of_bucket(id, &|row| has_unrecorded_default(view, row)),
             Self::StoreAuthor(id, kind) => authors::is_missing(view, id, kind),
             Self::NameBinding(id) => of_bucket(id, &|row| Ok(bindings::unnamed(view, row)?.is_some())),
             Self::KeepPublicEntries(id) => of_bucket(id, &|row| keeps_public_entries(view, row)),
+            Self::BeginHistory(id) => of_bucket(id, &|row| lacks_history(view, row)),
             Self::AcceptAccess => Ok(!is_accepted(view)?),
         }
     }
@@ -105,6 +113,11 @@ pub(crate) const fn records_origins(layout: u32) -> bool {
     layout >= 5
 }
 
+/// Returns whether buckets record their default encryption, and encrypt older objects, at this layout version.
+pub(crate) const fn encrypts_objects(layout: u32) -> bool {
+    layout >= 5
+}
+
 /// Returns whether a deleted user's name is told from a suspended user at this layout version.
 pub(crate) const fn records_deleted_names(layout: u32) -> bool {
     layout >= 5
@@ -112,6 +125,26 @@ pub(crate) const fn records_deleted_names(layout: u32) -> bool {
 
 /// Returns whether a `chmod` records `AttributesRow::has_chosen_default_mode` at this layout version.
 pub(crate) const fn records_chosen_modes(layout: u32) -> bool {
+    layout >= 5
+}
+
+/// Returns whether versioned buckets record their periods, and restores their confirmation, at this layout version.
+pub(crate) const fn records_periods(layout: u32) -> bool {
+    layout >= 5
+}
+
+/// Returns whether a preserved directory records `KeyRow::properties` at this layout version.
+pub(crate) const fn records_properties(layout: u32) -> bool {
+    layout >= 5
+}
+
+/// Returns whether an undo snapshot records its restored paths, and stays one after a rename, at this layout version.
+pub(crate) const fn limits_undo(layout: u32) -> bool {
+    layout >= 5
+}
+
+/// Returns whether restores record `SharedRow::owners` at this layout version.
+pub(crate) const fn lists_owners(layout: u32) -> bool {
     layout >= 5
 }
 
@@ -133,8 +166,8 @@ pub(crate) fn require_finalized(layout: u32, feature: &str) -> Result<(), Error>
     if layout >= LAYOUT { Ok(()) } else { Err(Error::new(ErrorCode::NotSupported, text())) }
 }
 
-/// Refuses a definition for a paired cluster of the layout version `layout`, if that may read it as a `Deny` of
-/// everything.
+/// Refuses a definition for a paired cluster of the layout version `layout`, if that cannot read it, or may read it
+/// as a `Deny` of everything.
 pub(crate) fn admit_definition(layout: u32, definition: &Definition) -> Result<(), Error> {
     let bucket = definition.name.rsplit('/').next().unwrap_or_default();
     let has_new_form = || match &definition.value {
@@ -145,9 +178,15 @@ pub(crate) fn admit_definition(layout: u32, definition: &Definition) -> Result<(
     if layout < LAYOUT && has_new_form() {
         return require_finalized(layout, &format!("on the replica, {NEW_POLICY_FORM}"));
     }
+    if let Some(Value::Bucket(new)) = &definition.value
+        && new.snapshot_schedule.as_ref().is_some_and(SnapshotSchedule::is_exemption)
+    {
+        return require_finalized(layout, &format!("on the replica, {EXEMPTION}"));
+    }
     Ok(())
 }
 
+pub(crate) const EXEMPTION: &str = "an exemption from snapshot schedules";
 const NEW_POLICY_FORM: &str = "a grant, or a policy with an unknown name or a form of MinIO's,";
 
 fn is_new_identity_policy(document: &str) -> bool {
@@ -187,6 +226,8 @@ pub(crate) fn pending(view: &dyn Read, is_final: bool) -> Result<Vec<Step>, Core
         let id = BucketId(row.id);
         steps.extend(expiry::has_unindexed_rules(view, &row)?.then_some(Step::IndexRules(id)));
         steps.extend((is_final && bindings::unnamed(view, &row)?.is_some()).then_some(Step::NameBinding(id)));
+        steps.extend((is_final && lacks_history(view, &row)?).then_some(Step::BeginHistory(id)));
+        steps.extend((is_final && has_unrecorded_default(view, &row)?).then_some(Step::EncryptObjects(id)));
         scans.extend(lacks_inode_index(&row).then_some(Step::IndexInodes(id)));
         scans.extend(lacks_statistics(&row).then_some(Step::CountKeys(id)));
     }
@@ -208,8 +249,13 @@ pub(crate) fn run(tx: &mut Tx<'_>, step: Step) -> Result<Op, CoreError> {
         Step::CountKeys(id) => statistics::count(tx, id)?,
         Step::IndexRules(id) => expiry::index_rules(tx, id)?,
         Step::IndexUploads => expiry::index_uploads(tx)?,
+        Step::EncryptObjects(id) => {
+            let document = crate::tables::setting::get(tx.view, id, SettingKind::Encryption)?;
+            adopt_default(tx, id, document.as_deref())?;
+        }
         Step::StoreAuthor(id, kind) => authors::store(tx, id, kind)?,
         Step::NameBinding(id) => drop(bucket::by_id(tx.view, id)?.map(|row| name_binding(tx, &row)).transpose()?),
+        Step::BeginHistory(id) => drop(bucket::by_id(tx.view, id)?.map(|row| tx.begin_history(&row)).transpose()?),
         Step::KeepPublicEntries(id) => access::store_open_acl_flags(tx, id)?,
     }
     Ok(empty_response())

@@ -54,6 +54,11 @@ pub fn schedule(wire: Option<om::SnapshotSchedule>) -> Result<Option<om::Snapsho
     wire.map(|schedule| om::SnapshotSchedule::new(schedule.tiers)).transpose()
 }
 
+/// Validates a bucket's own snapshot schedule, which can be an exemption.
+pub fn bucket_schedule(wire: Option<om::SnapshotSchedule>) -> Result<Option<om::SnapshotSchedule>, Error> {
+    if wire == Some(om::SnapshotSchedule::exemption()) { Ok(wire) } else { schedule(wire) }
+}
+
 /// Validates a key name.
 pub fn key(key: Bytes) -> Result<KeyName, Error> {
     KeyName::new(key)

@@ -61,7 +61,7 @@ pub fn check_definition(definition: &om::Definition) -> Result<(), Error> {
         Some(Value::Key(key)) => names.push(&key.user),
         Some(Value::Bucket(bucket)) => {
             bucket.lock.map(convert::bucket_lock).transpose()?;
-            convert::schedule(bucket.snapshot_schedule.clone())?;
+            convert::bucket_schedule(bucket.snapshot_schedule.clone())?;
         }
         Some(Value::Volume(volume)) => drop(convert::schedule(volume.snapshot_schedule.clone())?),
         _ => {}

@@ -25,6 +25,7 @@ mod bucket;
 mod cluster_pair;
 mod delegation;
 mod directory;
+mod directory_group;
 mod dry_run;
 #[cfg(test)]
 mod dry_run_test;
@@ -82,6 +83,8 @@ mod restriction_test;
 mod revocation_test;
 #[cfg(test)]
 mod rollback_test;
+#[cfg(test)]
+mod schedule_test;
 mod secret;
 #[cfg(test)]
 mod service_test;

@@ -16,7 +16,7 @@ use super::prefetch::{Prefetcher, dry_run_stamp};
 use super::read_check::ReadCheck;
 use super::read_placement::run_blocking;
 use crate::background::ranger::Loaded;
-use crate::background::schedule::Missed;
+use crate::background::schedule::Queue;
 use crate::blocks::scm_client::Scm;
 use crate::config::Config;
 use crate::core::access::catalog;
@@ -38,7 +38,7 @@ pub(crate) struct Shared<L> {
     pub fence: Fence,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
-    pub missed_snapshots: Missed,
+    pub schedules: parking_lot::Mutex<Queue>,
     pub ranger: Loaded,
     pub accounts: Accounts,
     /// The certificates that this OM trusts, if the cluster has any.
@@ -57,7 +57,7 @@ impl<L: Log> Shared<L> {
             fence: Fence::new(scm.clone(), env.clock.boot()),
             metrics: Metrics::new(),
             tasks: TaskTracker::new(),
-            missed_snapshots: Missed::default(),
+            schedules: parking_lot::Mutex::default(),
             ranger: Loaded::default(),
             serves_layout: AtomicBool::new(false),
             accounts: Accounts::new(&config, &env),

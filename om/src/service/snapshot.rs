@@ -8,7 +8,7 @@ use ozone_common::limits::PATH_PART_LENGTH_MAX;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{BucketService, Context, Shared, reply};
-use crate::core::command::Command;
+use crate::core::command::{Command, ScheduleOf};
 use crate::core::snapshots::{diff, schedule, snapshot, snapshottable};
 use crate::core::{NamespaceView, bucket_address};
 use crate::log::Log;
@@ -30,11 +30,9 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 const MISSED_MAX: usize = 100;
 
 impl<L: Log> Shared<L> {
-    /// Returns a message for each of the first buckets that lack a scheduled snapshot.
+    /// Returns a message for each of the buckets that have lacked a scheduled snapshot for the longest.
     pub(super) fn missed_snapshot_messages(&self) -> Result<Vec<String>, Error> {
-        let missed = self.missed_snapshots.0.lock();
-        let first = Vec::from_iter(missed.iter().take(MISSED_MAX).map(|(bucket, cause)| (*bucket, cause.clone())));
-        drop(missed);
+        let first = self.schedules.lock().missed(self.now_ms(), MISSED_MAX);
         let view = self.log.view();
         let mut messages = Vec::new();
         for (bucket, cause) in first {
@@ -51,8 +49,12 @@ impl<L: Log> BucketService<L> {
         context: &Context<'_>,
         request: om::SetSnapshotSchedule,
     ) -> Result<Bytes, Error> {
-        let command = Command::SetSchedule(convert::schedule_of(request.bucket)?, convert::schedule(request.schedule)?);
-        self.shared.propose_change(context, command).await
+        let of = convert::schedule_of(request.bucket)?;
+        let schedule = match of {
+            ScheduleOf::Volume(_) => convert::schedule(request.schedule)?,
+            ScheduleOf::Bucket(_) => convert::bucket_schedule(request.schedule)?,
+        };
+        self.shared.propose_change(context, Command::SetSchedule(of, schedule)).await
     }
 
     pub(super) async fn get_schedule(&self, request: om::GetSnapshotSchedule) -> Result<Bytes, Error> {
@@ -61,7 +63,9 @@ impl<L: Log> BucketService<L> {
         self.shared.log.require_leader().await?;
         let now_ms = self.shared.now_ms();
         let (info, bucket) = self.shared.read_blocking(move |view| schedule::info(view, &of, now_ms)).await?;
-        let missed = bucket.and_then(|bucket| self.shared.missed_snapshots.0.lock().get(&bucket).cloned());
+        // The rows may be newer than the queue.
+        let due = bucket.filter(|_| (1..=now_ms).contains(&info.next_ms));
+        let missed = due.and_then(|bucket| self.shared.schedules.lock().cause_of_miss(bucket, now_ms));
         Ok(reply(Op::SnapshotSchedule(om::SnapshotScheduleInfo { missed: missed.unwrap_or_default(), ..info })))
     }
 

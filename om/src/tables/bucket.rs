@@ -14,7 +14,6 @@ use ozone_kvstore::{Read, Result, Table};
 
 use super::acl::AclRow;
 use super::key::{AttributesRow, KeyRow, Pair, replication_of};
-use super::time_range::TimeRange;
 
 /// The table of buckets.
 pub const TABLE: Table = Table("bucket");
@@ -78,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–50 in use.
+/// A bucket or bucket link. Tags 1–21, 30–50 and 52–53 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -194,7 +193,7 @@ pub struct BucketRow {
     /// Whether the bucket has no files that predate layout version 4, or the search for the fragmented ones has begun.
     #[prost(bool, tag = "45")]
     pub is_searched_for_fragments: bool,
-    /// The bucket's own snapshot schedule.
+    /// The bucket's own snapshot schedule. From layout version 5 on, it can be an exemption.
     #[prost(message, optional, tag = "46")]
     pub snapshot_schedule: Option<ozone_proto::om::v1::SnapshotSchedule>,
     /// Sequence number of the latest snapshot that the OM will not delete by itself; 0 = none. Absent = `last_snapshot`.
@@ -203,16 +202,26 @@ pub struct BucketRow {
     /// Whether the bucket ever had a restore. Other buckets never read [`super::shared`] or [`super::snapshot_restore`].
     #[prost(bool, tag = "48")]
     pub shares_blocks: bool,
-    /// The times at which a bucket that has versions did not keep them, oldest first. Not recorded before layout
-    /// version 4.
-    #[prost(message, repeated, tag = "49")]
-    pub unversioned: Vec<TimeRange>,
+    /// Only release 0.3.0 reads this, which it may until the upgrade is finalized.
+    #[prost(bytes = "bytes", repeated, tag = "49")]
+    pub unversioned: Vec<Bytes>,
     /// The Ranger service whose policies apply.
     #[prost(message, optional, tag = "50")]
     pub ranger: Option<ozone_proto::om::v1::RangerBinding>,
+    /// Whether the bucket has a default encryption. Not recorded before layout version 5.
+    #[prost(bool, tag = "52")]
+    pub has_default_encryption: bool,
+    /// Whether that default names a KMS key, and nobody is known with whose permissions the OM could use it.
+    #[prost(bool, tag = "53")]
+    pub lacks_key_author: bool,
 }
 
 impl BucketRow {
+    /// Returns whether the bucket's unencrypted objects are encrypted in the background.
+    pub const fn encrypts_objects(&self) -> bool {
+        self.has_default_encryption && !self.lacks_key_author
+    }
+
     /// Returns the sequence number of the latest snapshot that the OM will not delete by itself, or 0.
     pub fn last_manual(&self) -> u64 {
         self.last_manual_snapshot.unwrap_or(self.last_snapshot)
@@ -264,26 +273,6 @@ impl BucketRow {
     /// Returns the replication that the bucket was created with. It applies to uploads that do not record their own.
     pub fn initial_replication(&self) -> Replication {
         replication_of(self.former_replications.first().copied().unwrap_or(self.replication))
-    }
-
-    /// Records in `unversioned` that the versioning state changes to `to`.
-    pub fn note_versioning(&mut self, to: Versioning, now_ms: u64) {
-        /// LIMIT: ranges that are recorded. Beyond it, the oldest two are joined.
-        const RANGES_MAX: usize = 16;
-        let from = self.versioning();
-        let is_open = self.unversioned.last().is_some_and(|last| last.until_ms == u64::MAX);
-        if from == to {
-            return;
-        } else if !is_open {
-            let from_ms = if from == Versioning::Enabled { now_ms } else { 0 };
-            self.unversioned.push(TimeRange { from_ms, until_ms: u64::MAX });
-        }
-        if let Some(last) = self.unversioned.last_mut().filter(|_| to == Versioning::Enabled) {
-            last.until_ms = now_ms;
-        }
-        if self.unversioned.len() > RANGES_MAX {
-            self.unversioned[0].from_ms = self.unversioned.remove(0).from_ms;
-        }
     }
 
     /// Returns the bucket's versioning state.

@@ -8,21 +8,30 @@ use ozone_client::proto::schedule::{DAY_MS, HOUR_MS, WEEK_MS};
 use ozone_common::Result;
 use ozone_common::config::TimeSpan;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::plan::{Planner, Request, Subject};
 
 const NAMED_INTERVALS: [(&str, u64); 3] = [("hourly", HOUR_MS), ("daily", DAY_MS), ("weekly", WEEK_MS)];
+const EXEMPT: &str = "exempt";
 
 /// The property `snapshots`: how many to keep, by the name or the length of their interval. An empty table removes the
-/// schedule.
+/// schedule, and `"exempt"` exempts a bucket from its volume's default.
 #[derive(Clone, PartialEq, Deserialize)]
-#[serde(try_from = "BTreeMap<String, u32>")]
+#[serde(try_from = "toml::Value")]
 pub(super) struct Schedule(Option<SnapshotSchedule>);
 
-impl TryFrom<BTreeMap<String, u32>> for Schedule {
+impl TryFrom<toml::Value> for Schedule {
     type Error = String;
 
-    fn try_from(table: BTreeMap<String, u32>) -> std::result::Result<Self, String> {
+    fn try_from(value: toml::Value) -> std::result::Result<Self, String> {
+        let table = match value.as_str() {
+            Some(EXEMPT) => return Ok(Self(Some(SnapshotSchedule::exemption()))),
+            Some(text) => {
+                return Err(format!("invalid schedule `{text}`: expected a table of intervals, or `{EXEMPT}`"));
+            }
+            None => BTreeMap::<String, u32>::deserialize(value).map_err(|error| error.message().to_owned())?,
+        };
         let mut tiers = Vec::new();
         for (name, keep) in table {
             let named = NAMED_INTERVALS.iter().find(|(known, _)| *known == name).map(|(_, interval_ms)| *interval_ms);
@@ -41,13 +50,19 @@ fn interval_name(tier: &Tier) -> Option<&'static str> {
 }
 
 /// Returns the value of the property that declares `schedule`.
-pub(super) fn to_table(schedule: &SnapshotSchedule) -> BTreeMap<String, u32> {
+pub(super) fn to_value(schedule: &SnapshotSchedule) -> Value {
+    if schedule.is_exemption() {
+        return EXEMPT.into();
+    }
     let name = |tier| interval_name(tier).map_or_else(|| TimeSpan::millis(tier.interval_ms).to_string(), str::to_owned);
-    schedule.tiers.iter().map(|tier| (name(tier), tier.keep)).collect()
+    json!(schedule.tiers.iter().map(|tier| (name(tier), tier.keep)).collect::<BTreeMap<_, _>>())
 }
 
 /// Describes a schedule, as `8 every 15min, 24 hourly, 7 daily`.
 pub fn describe_schedule(schedule: &SnapshotSchedule) -> String {
+    if schedule.is_exemption() {
+        return EXEMPT.to_owned();
+    }
     let describe = |tier: &Tier| match interval_name(tier) {
         Some(name) => format!("{} {name}", tier.keep),
         None => format!("{} every {}", tier.keep, TimeSpan::millis(tier.interval_ms)),
@@ -65,8 +80,13 @@ fn describe_change(current: &om::SnapshotScheduleInfo, declared: Option<&Snapsho
     }
     let after = declared.or(current.volume_default.as_ref());
     let is_shorter = current.effective.as_ref().or(own).zip(after).is_some_and(|(before, after)| !after.covers(before));
+    let loss = match declared {
+        Some(declared) if declared.is_exemption() => " (deletes its scheduled snapshots)",
+        _ if is_shorter => " (deletes older snapshots)",
+        _ => "",
+    };
     let [old, new] = [own, declared].map(|schedule| schedule.map_or_else(|| "none".to_owned(), describe_schedule));
-    Some(format!("snapshots {old} -> {new}{}", if is_shorter { " (deletes older snapshots)" } else { "" }))
+    Some(format!("snapshots {old} -> {new}{loss}"))
 }
 
 impl Planner<'_> {
@@ -79,6 +99,10 @@ impl Planner<'_> {
         exists: bool,
     ) -> Result<()> {
         let Some(Schedule(schedule)) = declared else { return Ok(()) };
+        if address.bucket.is_empty() && schedule.as_ref().is_some_and(SnapshotSchedule::is_exemption) {
+            self.refuse(subject, "only a bucket can be exempt; to remove a default, declare `snapshots = {}`");
+            return Ok(());
+        }
         let bucket = Some(address);
         let request = om::GetSnapshotSchedule { bucket: bucket.clone() };
         let current = match exists {
@@ -98,14 +122,17 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<SnapshotSchedule> {
-        toml::from_str::<Schedule>(text).unwrap().0
+        match text {
+            EXEMPT => Schedule::try_from(toml::Value::from(text)).unwrap().0,
+            table => toml::from_str::<Schedule>(table).unwrap().0,
+        }
     }
 
     #[test]
     fn exported_table_declares_the_same_schedule() {
         let schedule = parse("weekly = 4\n60min = 24\n90s = 8\ndaily = 0").unwrap();
         assert_eq!(describe_schedule(&schedule), "8 every 90s, 24 hourly, 4 weekly");
-        assert_eq!(parse(&toml::to_string(&to_table(&schedule)).unwrap()), Some(schedule));
+        assert_eq!(parse(&toml::to_string(&to_value(&schedule)).unwrap()), Some(schedule));
         assert_eq!(parse(""), None);
     }
 
@@ -114,6 +141,9 @@ mod tests {
         let admins = |text| parse(text).map(|it| SnapshotSchedule { is_protected: true, ..it });
         for (own, volume_default, declared, expected) in [
             (None, None, "", None),
+            (None, admins("daily = 7"), EXEMPT, Some("snapshots none -> exempt (deletes its scheduled snapshots)")),
+            (admins(EXEMPT), admins("daily = 7"), EXEMPT, None),
+            (admins(EXEMPT), admins("daily = 7"), "", Some("snapshots exempt -> none")),
             (admins("daily = 7"), None, "daily = 7", None),
             (parse("daily = 7"), None, "daily = 7", Some("take over the snapshot schedule from the owner")),
             (admins("daily = 7"), None, "daily = 8", Some("snapshots 7 daily -> 8 daily")),

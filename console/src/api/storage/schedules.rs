@@ -9,7 +9,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{BucketPath, VolumePath, non_empty};
-use crate::auth::Caller;
+use crate::auth::{Admin, Caller};
 use crate::error::ApiError;
 use crate::extract::{Json, Path, Query};
 use crate::state::State;
@@ -18,6 +18,7 @@ use crate::time::Time;
 pub(super) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::new()
         .routes(routes!(get_bucket_schedule, set_bucket_schedule, delete_bucket_schedule))
+        .routes(routes!(exempt_bucket))
         .routes(routes!(get_volume_schedule, set_volume_schedule, delete_volume_schedule))
 }
 
@@ -56,6 +57,8 @@ impl From<om::SnapshotSchedule> for Schedule {
 struct Schedules {
     /// The schedule that was set for the bucket or volume itself.
     own: Option<Schedule>,
+    /// Whether an admin has exempted the bucket from its volume's default. It then has no schedule.
+    is_exempt: bool,
     /// For a bucket, the default of its volume.
     volume_default: Option<Schedule>,
     /// The schedule that applies. A bucket's own replaces the default, but an owner's only adds to an admin's default.
@@ -69,7 +72,8 @@ struct Schedules {
 impl From<om::SnapshotScheduleInfo> for Schedules {
     fn from(info: om::SnapshotScheduleInfo) -> Self {
         Self {
-            own: info.own.map(Into::into),
+            is_exempt: info.own.as_ref().is_some_and(om::SnapshotSchedule::is_exemption),
+            own: info.own.filter(|own| !own.is_exemption()).map(Into::into),
             volume_default: info.volume_default.map(Into::into),
             effective: info.effective.map(Into::into),
             next_due: Time::optional(info.next_ms),
@@ -112,6 +116,10 @@ impl VolumePath {
 
 /// Returns whether snapshots can expire earlier if `new` replaces the own schedule of the bucket or volume.
 fn shortens(current: &om::SnapshotScheduleInfo, new: Option<&om::SnapshotSchedule>, is_volume: bool) -> bool {
+    if new.is_some_and(om::SnapshotSchedule::is_exemption) {
+        // An exemption also deletes the snapshots of a schedule that was removed.
+        return current.own.as_ref() != new;
+    }
     let Some(before) = current.effective.as_ref().or(current.own.as_ref()) else { return false };
     match om::SnapshotSchedule::effective(new, current.volume_default.as_ref()) {
         Some(after) => !after.covers(before),
@@ -174,10 +182,29 @@ async fn set_bucket_schedule(
     set(&state, &caller, path.address(), Some(new.validate(&caller)?), consent).await
 }
 
-/// Remove a bucket's snapshot schedule
+/// Exempt a bucket from its volume's default snapshot schedule
+///
+/// The exemption replaces the bucket's own schedule, and deletes its scheduled snapshots. Without `force`, the request
+/// therefore fails with `SCHEDULE_SHORTENED`. Setting or removing the bucket's schedule ends the exemption.
+#[utoipa::path(
+    put, path = "/volumes/{volume}/buckets/{bucket}/snapshot-schedule/exemption", tag = "Snapshots",
+    params(BucketPath, Consent), security(("admin" = [])),
+    responses((status = 200, description = "The updated schedules.", body = Schedules)),
+)]
+async fn exempt_bucket(
+    state: State,
+    admin: Admin,
+    Path(path): Path<BucketPath>,
+    Query(consent): Query<Consent>,
+) -> Result<Json<Schedules>, ApiError> {
+    set(&state, &admin, path.address(), Some(om::SnapshotSchedule::exemption()), consent).await
+}
+
+/// Remove a bucket's snapshot schedule or exemption
 ///
 /// The volume's default then applies. Without `force`, the request fails with `SCHEDULE_SHORTENED` if that keeps fewer
-/// snapshots. If there is no default, the snapshots stay until they are deleted or another schedule applies.
+/// snapshots. If there is no default, the snapshots stay until they are deleted or another schedule applies. The
+/// request fails if the bucket has nothing of its own to remove.
 #[utoipa::path(
     delete, path = "/volumes/{volume}/buckets/{bucket}/snapshot-schedule", tag = "Snapshots",
     params(BucketPath, Consent), responses((status = 200, description = "The remaining schedules.", body = Schedules)),

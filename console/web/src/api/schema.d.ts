@@ -519,6 +519,13 @@ export interface paths {
     put: operations["set_bucket_schedule"];
     delete: operations["delete_bucket_schedule"];
   };
+  "/volumes/{volume}/buckets/{bucket}/snapshot-schedule/exemption": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["exempt_bucket"];
+  };
   "/volumes/{volume}/buckets/{bucket}/snapshots": {
     parameters: {
       query?: never;
@@ -1457,6 +1464,7 @@ export interface components {
       to?: string | null;
     };
     RestorePlan: {
+      confirmation?: string | null;
       counts: components["schemas"]["RestoreCounts"];
       items: components["schemas"]["RestoreChange"][];
       next: string | null;
@@ -1465,13 +1473,17 @@ export interface components {
     };
     RestoreRequest: {
       asOf?: components["schemas"]["Time"] | null;
+      confirmation?: string | null;
       paths?: components["schemas"]["RestorePath"][];
       snapshot?: string | null;
       undo?: string | null;
     };
     RestoreSource: {
+      historyGap?: string | null;
+      moment: components["schemas"]["Time"];
       snapshot?: string | null;
       snapshotCreated?: components["schemas"]["Time"] | null;
+      undone?: string | null;
       versionsAsOf?: components["schemas"]["Time"] | null;
     };
     RestoreState: "checking" | "running" | "done" | "incomplete" | "failed" | "cancelled";
@@ -1486,6 +1498,7 @@ export interface components {
     };
     Schedules: {
       effective?: components["schemas"]["Schedule"] | null;
+      isExempt: boolean;
       missed?: string | null;
       nextDue?: components["schemas"]["Time"] | null;
       own?: components["schemas"]["Schedule"] | null;
@@ -3880,6 +3893,28 @@ export interface operations {
     };
   };
   delete_bucket_schedule: {
+    parameters: {
+      query?: {
+        force?: boolean;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Schedules"];
+        };
+      };
+    };
+  };
+  exempt_bucket: {
     parameters: {
       query?: {
         force?: boolean;

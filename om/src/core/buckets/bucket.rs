@@ -59,6 +59,8 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     }
     // Of several documents of one kind, the last is stored.
     let notification = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::Notification);
+    let default = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::Encryption);
+    let is_encrypted = default.is_some_and(|(_, document)| crate::core::encryption::is_required_by(document));
     let mut row = BucketRow {
         id: ShardMap::read(tx.view)?.new_bucket_id(tx.stamp.sequence).get(),
         owner: create.owner.clone(),
@@ -76,6 +78,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         root_attributes: create.root_mode.map(|mode| AttributesRow { mode: mode + 1, ..AttributesRow::default() }),
         is_indexed: create.layout == Layout::FileSystemOptimized,
         has_statistics: true,
+        has_default_encryption: is_encrypted && crate::migrate::encrypts_objects(tx.stamp.layout),
         is_surveyed: true,
         is_searched_for_fragments: true,
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
@@ -109,6 +112,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     let name = bucket::key(volume_name.as_str(), bucket_name.as_str());
     tx.batch.put(bucket::TABLE, name.clone(), encode(&row));
     tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
+    tx.begin_history(&row)?;
     meta::put(&mut tx.batch, GlobalCounter::Buckets, count + 1);
     tx.hints.extend(volume_row.snapshot_schedule.is_some().then_some(Hint::Schedules(Some(BucketId(row.id)))));
     volume_row.bucket_count += 1;
@@ -116,8 +120,6 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     volume::put(tx, volume_name, &volume_row);
     let inline_max = read::inline_max(tx.settings.inline_max, &row, create.members);
     let info = read::bucket_info(volume_name.as_str(), bucket_name.as_str(), &row, &UsageRow::default(), inline_max);
-    let default = create.settings.iter().rfind(|(kind, _)| *kind == om::SettingKind::Encryption);
-    let is_encrypted = default.is_some_and(|(_, document)| crate::core::encryption::is_required_by(document));
     Ok(Op::Bucket(om::BucketInfo { is_encrypted, ..info }))
 }
 
@@ -161,7 +163,6 @@ pub(crate) fn update(
     }
     if let Some(versioning) = change.versioning {
         version::check_change(tx.view, &row, versioning)?;
-        row.note_versioning(versioning, tx.stamp.now_ms);
         row.versioning = versioning as u32;
     }
     row.lock = change.lock.or(row.lock);
@@ -230,7 +231,7 @@ pub(in crate::core) fn delete_prefixes(tx: &mut Tx<'_>, row: &BucketRow) {
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
     let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
-    schedule::check_change(&tx.caller, row.snapshot_schedule.as_ref(), format_args!("bucket `{address}`"))?;
+    schedule::check_delete(&tx.caller, address, &row)?;
     // A policy for all keys covers the bucket too, so everyone who may delete them could otherwise delete it.
     if row.ranger.is_some() && !tx.caller.admin {
         let text = format!("only an admin can delete bucket `{address}`, because it is bound to Ranger");
@@ -276,10 +277,11 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
     tx.delete_usage(id, DirectoryId::ROOT);
     tables::work::delete_all(tx.view, &mut tx.batch, &row)?;
     tx.batch.delete(tables::schedule::TABLE, tables::schedule::key(id));
+    tables::period::delete_all(tx.view, &mut tx.batch, id)?;
     restore::forget_all(tx, &row)?;
     delete_prefixes(tx, &row);
     if row.settings_revision != 0 {
-        for kind in job::KINDS {
+        for kind in job::KINDS.into_iter().chain([SettingKind::Encryption]) {
             job::record(tx, &tx.caller.as_author(), id, kind, false);
         }
         queue::dispatch_last(tx, id)?;

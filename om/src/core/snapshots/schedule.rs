@@ -7,7 +7,7 @@
 //! or a long shutdown, therefore ends no more slots than one period does.
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{S3_VOLUME, VolumeName};
@@ -23,6 +23,7 @@ use crate::core::buckets::{link, volume as volumes};
 use crate::core::command::{Address, Caller};
 use crate::core::transaction::{Tx, bucket_address, empty_response, volume_not_found};
 use crate::core::{CoreError, Hint, restore};
+use crate::migrate;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::schedule::{self as table, ScheduleRow, Slot, TierRow};
 use crate::tables::volume::{self, VolumeRow};
@@ -32,6 +33,8 @@ use crate::tables::{decode, encode, site, usage};
 const PREFIX: &str = "auto-";
 /// LIMIT: the slots of a tier. They exceed the schedule only while the time is not confirmed.
 const SLOTS_MAX: usize = 2 * KEEP_MAX as usize;
+/// A snapshot counts as missed once it is this late, or once its period has ended.
+const GRACE_MS: u64 = 15 * 60 * 1000;
 
 /// The holder of a schedule.
 #[derive(Clone, Debug)]
@@ -60,7 +63,7 @@ pub(super) fn is_protected(view: &dyn Read, bucket: &BucketRow) -> Result<bool, 
 }
 
 /// Checks that the caller may replace or end `schedule`, which is that of `subject`.
-pub(crate) fn check_change(
+fn check_change(
     caller: &Caller,
     schedule: Option<&SnapshotSchedule>,
     subject: impl std::fmt::Display,
@@ -70,6 +73,12 @@ pub(crate) fn check_change(
     }
     let text = format!("an admin has set the snapshot schedule of {subject}; only an admin may change or end that");
     Err(Error::new(ErrorCode::PermissionDenied, text))
+}
+
+/// Checks that the caller may delete a bucket, which ends its own schedule. An exemption protects nothing.
+pub(crate) fn check_delete(caller: &Caller, address: &Address, bucket: &BucketRow) -> Result<(), Error> {
+    let own = bucket.snapshot_schedule.as_ref().filter(|own| !own.is_exemption());
+    check_change(caller, own, format_args!("bucket `{address}`"))
 }
 
 /// Sets or removes a schedule.
@@ -85,6 +94,9 @@ pub(crate) fn set(tx: &mut Tx<'_>, of: &ScheduleOf, schedule: Option<SnapshotSch
             };
             tx.caller.require_owner(&row.owner, format_args!("volume `{name}`"))?;
             check_change(&tx.caller, row.snapshot_schedule.as_ref(), format_args!("volume `{name}`"))?;
+            if snapshot_schedule.is_none() && row.snapshot_schedule.is_none() {
+                return Err(Error::invalid(format!("volume `{name}` has no default snapshot schedule")).into());
+            }
             volumes::put(tx, name, &VolumeRow { snapshot_schedule: snapshot_schedule.clone(), ..row });
             tx.hints.push(Hint::Schedules(None));
             volume_info(snapshot_schedule)
@@ -93,6 +105,13 @@ pub(crate) fn set(tx: &mut Tx<'_>, of: &ScheduleOf, schedule: Option<SnapshotSch
             let (source, row) = link::follow(tx.view, address)?;
             tx.caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
             check_change(&tx.caller, row.snapshot_schedule.as_ref(), format_args!("bucket `{address}`"))?;
+            match &snapshot_schedule {
+                Some(new) if new.is_exemption() => check_exemption(tx, address)?,
+                None if row.snapshot_schedule.is_none() => {
+                    return Err(nothing_to_remove(address, effective(tx.view, &row)?.is_some()).into());
+                }
+                _ => {}
+            }
             let row = BucketRow { snapshot_schedule, ..row };
             tx.put_bucket(&row)?;
             tx.hints.push(Hint::Schedules(Some(BucketId(row.id))));
@@ -100,6 +119,25 @@ pub(crate) fn set(tx: &mut Tx<'_>, of: &ScheduleOf, schedule: Option<SnapshotSch
         }
     };
     Ok(Op::SnapshotSchedule(info))
+}
+
+fn check_exemption(tx: &Tx<'_>, address: &Address) -> Result<(), Error> {
+    if !tx.caller.admin {
+        let text = format!("only an admin may exempt bucket `{address}` from snapshot schedules");
+        return Err(Error::new(ErrorCode::PermissionDenied, text));
+    }
+    migrate::require_finalized(tx.stamp.layout, migrate::EXEMPTION)
+}
+
+fn nothing_to_remove(address: &Address, has_default: bool) -> Error {
+    Error::invalid(if has_default {
+        format!(
+            "bucket `{address}` has no snapshot schedule of its own; to end its volume's default for it, an admin can \
+             run `ozone sh snapshot schedule exempt {address}`"
+        )
+    } else {
+        format!("bucket `{address}` has no snapshot schedule")
+    })
 }
 
 fn volume_info(own: Option<SnapshotSchedule>) -> om::SnapshotScheduleInfo {
@@ -115,8 +153,7 @@ fn bucket_info(
     let volume_default = volume_default(view, address.volume.as_str())?;
     let effective = SnapshotSchedule::effective(row.snapshot_schedule.as_ref(), volume_default.as_ref());
     let state = table::get(view, BucketId(row.id))?;
-    let next = |schedule| if is_tick_due(schedule, &state, now_ms) { now_ms } else { period(schedule, now_ms).end };
-    let next_ms = effective.as_ref().map_or(0, next);
+    let next_ms = effective.as_ref().map_or(0, |it| Deadline::of(it, &state, now_ms, now_ms).due_ms.max(now_ms));
     Ok(om::SnapshotScheduleInfo {
         own: row.snapshot_schedule,
         volume_default,
@@ -145,7 +182,7 @@ pub(crate) fn info(
     }
 }
 
-/// Returns the buckets to which a schedule applies.
+/// Returns the buckets that have a schedule or an exemption.
 pub(crate) fn buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreError> {
     let mut found = Vec::new();
     for entry in view.scan_prefix(volume::TABLE, &[], Bound::Unbounded)? {
@@ -162,37 +199,46 @@ pub(crate) fn buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreError> {
     Ok(found)
 }
 
-/// Returns the times around `now_ms` at which each tier is in the same period.
-fn period(schedule: &SnapshotSchedule, now_ms: u64) -> Range<u64> {
-    schedule.tiers.iter().fold(0..u64::MAX, |all, tier| {
-        let period = tier.period(now_ms);
-        all.start.max(tier.start_ms(period))..all.end.min(tier.start_ms(period + 1))
-    })
-}
-
 /// Any other period is a new one, so that snapshots continue after a clock was set back.
 fn lacks_slot(tier: &Tier, slots: &[Slot], now_ms: u64) -> bool {
     slots.last().is_none_or(|slot| slot.period != tier.period(now_ms))
 }
 
-fn is_tick_due(schedule: &SnapshotSchedule, state: &ScheduleRow, now_ms: u64) -> bool {
-    schedule.tiers.iter().any(|tier| lacks_slot(tier, state.slots(tier.interval_ms), now_ms))
+/// The times of a bucket's next tick.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Deadline {
+    /// The time from which the tick is due.
+    pub due_ms: u64,
+    /// The time from which its snapshot counts as missed.
+    pub missed_ms: u64,
+}
+
+impl Deadline {
+    /// Derives the times from the last slot of each tier. A tier without a slot in the past is due since `noticed_ms`.
+    fn of(schedule: &SnapshotSchedule, state: &ScheduleRow, now_ms: u64, noticed_ms: u64) -> Self {
+        schedule.tiers.iter().fold(Self { due_ms: u64::MAX, missed_ms: u64::MAX }, |first, tier| {
+            let last = state.slots(tier.interval_ms).last().filter(|slot| slot.period <= tier.period(now_ms));
+            let due_ms = last.map_or_else(|| noticed_ms.min(now_ms), |slot| tier.start_ms(slot.period + 1));
+            let missed_ms = due_ms.saturating_add(tier.interval_ms.min(GRACE_MS));
+            Self { due_ms: first.due_ms.min(due_ms), missed_ms: first.missed_ms.min(missed_ms) }
+        })
+    }
 }
 
 /// What a bucket's schedule needs now.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
     /// A command [`advance`], for a tick.
     Tick,
     /// A command [`advance`], which deletes this snapshot.
     Expiry(u64),
-    /// A tick is due since this time, but the bucket is a mirror in the middle of a round.
-    EndOfRound(u64),
-    /// Nothing during these times.
-    Nothing(Range<u64>),
+    /// A tick is due, but the bucket is a mirror in the middle of a round.
+    EndOfRound,
+    /// Nothing until the next tick is due.
+    Nothing,
 }
 
-/// A bucket that has a schedule.
+/// A bucket that has a schedule, or an exemption.
 struct Scheduled {
     bucket: BucketRow,
     schedule: SnapshotSchedule,
@@ -202,28 +248,31 @@ struct Scheduled {
 impl Scheduled {
     fn get(view: &dyn Read, id: BucketId) -> Result<Option<Self>, CoreError> {
         let Some(bucket) = bucket::by_id(view, id)? else { return Ok(None) };
-        let Some(schedule) = effective(view, &bucket)? else { return Ok(None) };
-        Ok(Some(Self { bucket, schedule, state: table::get(view, id)? }))
+        let exemption = || bucket.snapshot_schedule.clone().filter(SnapshotSchedule::is_exemption);
+        let Some(schedule) = effective(view, &bucket)?.or_else(exemption) else { return Ok(None) };
+        let mut state = table::get(view, id)?;
+        if schedule.is_exemption() {
+            // No tick will come, so all slots end now.
+            let ended = BTreeSet::from_iter(state.snapshots());
+            state.expired.extend(ended);
+            state.tiers.clear();
+        }
+        Ok(Some(Self { bucket, schedule, state }))
     }
 
     fn need(&self, view: &dyn Read, now_ms: u64) -> Result<Need, CoreError> {
-        let period = period(&self.schedule, now_ms);
-        let is_due = is_tick_due(&self.schedule, &self.state, now_ms);
-        let is_in_round =
-            self.bucket.site.is_some() && site::get(view, BucketId(self.bucket.id))?.mirror.incoming.is_some();
-        if is_due && !is_in_round {
-            return Ok(Need::Tick);
-        }
+        // Deletes come first. On an overloaded OM a tick is always due, so they would otherwise never run.
         for &sequence in &self.state.expired {
             if restore::reader_of(view, &self.bucket, sequence)?.is_none() {
                 return Ok(Need::Expiry(sequence));
             }
         }
-        if !is_due {
-            return Ok(Need::Nothing(period));
+        if Deadline::of(&self.schedule, &self.state, now_ms, now_ms).due_ms > now_ms {
+            return Ok(Need::Nothing);
         }
-        let due = |tier: &Tier| self.state.slots(tier.interval_ms).last().map(|slot| tier.start_ms(slot.period + 1));
-        Ok(Need::EndOfRound(self.schedule.tiers.iter().filter_map(due).min().unwrap_or(period.start)))
+        let is_in_round =
+            self.bucket.site.is_some() && site::get(view, BucketId(self.bucket.id))?.mirror.incoming.is_some();
+        Ok(if is_in_round { Need::EndOfRound } else { Need::Tick })
     }
 
     /// Returns the snapshot that shows the bucket as it is, after creating it if necessary, or 0 if it is empty.
@@ -238,7 +287,7 @@ impl Scheduled {
         {
             return Ok(last);
         }
-        snapshot::create_automatic(tx, self.bucket.clone(), PREFIX, SnapshotOrigin::Schedule)?;
+        snapshot::create_automatic(tx, self.bucket.clone(), PREFIX, SnapshotOrigin::Schedule, &[])?;
         Ok(tx.stamp.sequence)
     }
 
@@ -270,9 +319,16 @@ impl Scheduled {
     }
 }
 
-/// Returns what a bucket's schedule needs at `now_ms`, or `None` if it has no schedule.
-pub(crate) fn need(view: &dyn Read, id: BucketId, now_ms: u64) -> Result<Option<Need>, CoreError> {
-    Scheduled::get(view, id)?.map(|scheduled| scheduled.need(view, now_ms)).transpose()
+/// Returns what a bucket's schedule needs at `now_ms`, and its deadline, or `None` if it has no schedule. The rows do
+/// not say since when a new tier applies, so `noticed_ms` is the time at which the caller first found a tick due.
+pub(crate) fn need(
+    view: &dyn Read,
+    id: BucketId,
+    now_ms: u64,
+    noticed_ms: u64,
+) -> Result<Option<(Need, Deadline)>, CoreError> {
+    let Some(scheduled) = Scheduled::get(view, id)? else { return Ok(None) };
+    Ok(Some((scheduled.need(view, now_ms)?, Deadline::of(&scheduled.schedule, &scheduled.state, now_ms, noticed_ms))))
 }
 
 /// Takes the step that a bucket's schedule needs, if any. A command can create or delete only one snapshot.
@@ -286,7 +342,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>, id: BucketId) -> Result<Op, CoreError> {
             state.expired.retain(|expired| *expired != sequence);
             state
         }
-        Need::EndOfRound(_) | Need::Nothing(_) => return Ok(empty_response()),
+        Need::EndOfRound | Need::Nothing => return Ok(empty_response()),
     };
     tx.batch.put(table::TABLE, table::key(id), encode(&state));
     Ok(empty_response())

@@ -15,6 +15,10 @@ fn schedule(tiers: &[(u64, u32)]) -> Option<SnapshotSchedule> {
     Some(SnapshotSchedule::new(tiers.iter().map(|&(interval_ms, keep)| Tier { interval_ms, keep }).collect()).unwrap())
 }
 
+fn exempt() -> Command {
+    Command::SetSchedule(ScheduleOf::Bucket(at()), Some(SnapshotSchedule::exemption()))
+}
+
 fn owner() -> Caller {
     Caller { admin: false, ..admin() }
 }
@@ -35,11 +39,15 @@ impl Bucket {
     fn pass_hours(&mut self, hours: u64) -> &mut Self {
         self.fixture.now_ms = (self.fixture.now_ms / HOUR_MS + hours) * HOUR_MS;
         let id = BucketId(self.row().id);
-        while matches!(need(&self.fixture.store, id, self.fixture.now_ms).unwrap(), Some(Need::Tick | Need::Expiry(_)))
-        {
+        while matches!(self.schedule_need(), Some(Need::Tick | Need::Expiry(_))) {
             self.run(Command::AdvanceSchedule(id)).unwrap();
         }
         self
+    }
+
+    fn schedule_need(&self) -> Option<Need> {
+        let now_ms = self.fixture.now_ms;
+        need(&self.fixture.store, BucketId(self.row().id), now_ms, now_ms).unwrap().map(|(need, _)| need)
     }
 
     fn snapshots(&self) -> Vec<om::SnapshotInfo> {
@@ -104,6 +112,7 @@ fn the_owner_cannot_weaken_an_admins_schedule() {
         bucket.steps("rm f");
         for command in [
             Command::SetSchedule(of.clone(), None),
+            exempt(),
             Command::SetSchedule(of.clone(), schedule(&[(HOUR_MS, 1)])),
             Command::DeleteSnapshot { address: at(), caller: owner(), name: name.clone() },
             Command::RenameSnapshot { address: at(), caller: owner(), name: name.clone(), to: "mine".into() },
@@ -137,4 +146,69 @@ fn a_renamed_snapshot_stays_and_one_in_use_waits() {
     bucket.finish(id);
     assert_eq!(bucket.listing(), "f=2");
     assert!(!has(bucket.pass_hours(0), &name) && has(&bucket, "kept"));
+}
+
+#[test]
+fn snapshots_expire_even_if_a_tick_is_always_due() {
+    let mut bucket = Bucket::scheduled(&[(HOUR_MS, 2)]);
+    for _ in 0..20 {
+        bucket.steps("put f 1").fixture.now_ms += HOUR_MS;
+        bucket.run(Command::AdvanceSchedule(BucketId(bucket.row().id))).unwrap();
+        assert!(bucket.ages().len() <= 3, "{:?}", bucket.ages());
+    }
+}
+
+#[test]
+fn an_exempt_bucket_keeps_no_scheduled_snapshots() {
+    let mut bucket = Bucket::new(1, Layout::FileSystemOptimized);
+    let remove = |of| Command::SetSchedule(of, None);
+    assert_eq!(bucket.run(remove(ScheduleOf::Volume(at().volume))).err(), Some(ErrorCode::InvalidArgument));
+    bucket.run(Command::SetSchedule(ScheduleOf::Volume(at().volume), schedule(&[(HOUR_MS, 3), (DAY_MS, 2)]))).unwrap();
+    assert_eq!(bucket.run(remove(ScheduleOf::Bucket(at()))).err(), Some(ErrorCode::InvalidArgument));
+    bucket.steps("write f 1").pass_hours(1).steps("snap manual").steps("write f 1").pass_hours(1);
+
+    bucket.run(exempt()).unwrap();
+    let names = |bucket: &Bucket| Vec::from_iter(bucket.snapshots().into_iter().map(|it| it.name));
+    assert_eq!(names(bucket.pass_hours(0)), ["manual"]);
+    assert_eq!(names(bucket.steps("write f 1").pass_hours(24)), ["manual"]);
+    assert_eq!(bucket.as_owner(remove(ScheduleOf::Bucket(at()))), Err(ErrorCode::PermissionDenied));
+
+    bucket.run(remove(ScheduleOf::Bucket(at()))).unwrap();
+    assert_eq!(bucket.steps("drop manual").pass_hours(0).ages(), [0], "the default applies again");
+    bucket.run(exempt()).unwrap();
+    bucket.pass_hours(0).steps("rm f").settle();
+    bucket.as_owner(Command::DeleteBucket { address: at() }).unwrap();
+}
+
+#[test]
+fn no_snapshot_of_a_directory_gets_into_a_trash() {
+    // The columns are the directory that has a snapshot, its move, and whether that is allowed.
+    for (directory, from, to, is_allowed) in [
+        ("a/d", "a", ".Trash", false),
+        ("a/d", "a", "user/u/.Trash", false),
+        ("a/d", "a", "user/v/.Trash/Current/a", false),
+        ("a/.Trash/d", "a", "user/w", false),
+        ("a/.Trash", "a", "user/w", false),
+        ("a/u/.Trash/d", "a", "user", false),
+        ("a/d", "a", "user/w", true),
+        ("a/u/d", "a", "user", true),
+        ("a/.Trash/d", "a", "user", true),
+        ("a/.Trash/d", "a", "b", true),
+    ] {
+        let mut bucket = Bucket::new(1, Layout::FileSystemOptimized);
+        if let Some((parent, _)) = to.rsplit_once('/') {
+            bucket.steps(&format!("mkdir {parent}"));
+        }
+        for step in [format!("mkdir {directory}"), format!("allow {directory} -"), format!("snap {directory}/s")] {
+            bucket.steps(&step);
+        }
+        assert_eq!(bucket.step(&format!("trash {from}")).err(), Some(ErrorCode::ContainsSnapshot));
+        let refusal = bucket.step(&format!("mv {from} {to}")).err();
+        assert_eq!(refusal, (!is_allowed).then_some(ErrorCode::ContainsSnapshot), "{directory} to {to}");
+    }
+    for directory in [".Trash", ".Trash/u/Current/d", "user/u/.Trash", "user/u/.Trash/Current/d"] {
+        let mut bucket = Bucket::new(1, Layout::FileSystemOptimized);
+        bucket.steps(&format!("mkdir {directory}")).steps(&format!("allow {directory} -"));
+        assert_eq!(bucket.step(&format!("snap {directory}/s")).err(), Some(ErrorCode::NotSnapshottable), "{directory}");
+    }
 }

@@ -142,14 +142,14 @@ impl Exporter<'_> {
     }
 
     /// Returns the value of `snapshots`, if the bucket or volume has its own schedule.
-    async fn schedule(&mut self, address: om::BucketAddress, item: &str) -> Result<Option<BTreeMap<String, u32>>> {
+    async fn schedule(&mut self, address: om::BucketAddress, item: &str) -> Result<Option<Value>> {
         let request = om::GetSnapshotSchedule { bucket: Some(address) };
         let own = self.target.client.get_snapshot_schedule(&self.context(), request).await?.own;
         if own.as_ref().is_some_and(|own| !own.is_protected) {
             let reason = "the schedule is exported, but applying it makes it an admin's";
             self.omit(format_args!("the owner's control of `snapshots` of {item}"), reason);
         }
-        Ok(own.as_ref().map(schedules::to_table))
+        Ok(own.as_ref().map(schedules::to_value))
     }
 
     async fn setting(&self, info: &om::BucketInfo, kind: SettingKind) -> Result<Option<Bytes>> {

@@ -1,6 +1,6 @@
 // The snapshot schedule of a bucket, and the default of a volume.
 
-import { Pencil, Trash2 } from "lucide-preact";
+import { Ban, Pencil, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api, ApiError, Badge, Button, Card, confirm, Facts, Form, formatCount, formatDuration } from "../../kit";
 import { formatZonedTime, Loaded, Message, Modal, Notice, openDialog, useGet, useSession } from "../../kit";
@@ -9,6 +9,7 @@ import type { Address } from "./common";
 import { CountField } from "./fields";
 
 const OF_BUCKET = "/volumes/{volume}/buckets/{bucket}/snapshot-schedule";
+const EXEMPTION = "/volumes/{volume}/buckets/{bucket}/snapshot-schedule/exemption";
 const OF_VOLUME = "/volumes/{volume}/snapshot-schedule";
 const KEEP_MAX = 1000;
 const NAMED_INTERVALS = new Map([
@@ -94,8 +95,8 @@ interface ButtonsProps {
 
 function ScheduleButtons({ schedules, noun, removal, save, remove }: ButtonsProps) {
   const { isAdmin } = useSession();
-  const { own, effective } = schedules;
-  if (own?.isProtected && !isAdmin) return null;
+  const { own, effective, isExempt } = schedules;
+  if ((own?.isProtected === true || isExempt) && !isAdmin) return null;
   const title = `${own ? "Change" : "Set"} ${noun}`;
   const edit = () =>
     openDialog((close) => (
@@ -115,6 +116,36 @@ function ScheduleButtons({ schedules, noun, removal, save, remove }: ButtonsProp
   );
 }
 
+function ExemptionButton({ schedules, path }: { schedules: Schedules; path: Address }) {
+  const { isAdmin } = useSession();
+  const { isExempt, volumeDefault } = schedules;
+  if (!isAdmin || !(isExempt || volumeDefault)) return null;
+  const end = () =>
+    confirm({
+      title: "End the exemption?",
+      body: volumeDefault
+        ? `The volume's default then applies. It keeps ${formatTiers(volumeDefault.tiers)}.`
+        : "If the volume gets a default, that then applies.",
+      submit: "End exemption",
+      onSubmit: () => api.delete(OF_BUCKET, { path, query: { force: true } }),
+    });
+  const begin = () =>
+    confirm({
+      title: "Exempt the bucket?",
+      body:
+        "The bucket gets no more scheduled snapshots. The existing ones are deleted, and the data that only they " +
+        "hold is lost for good.",
+      submit: "Exempt bucket",
+      onSubmit: () => api.put(EXEMPTION, { path, query: { force: true } }),
+    });
+  if (isExempt) return <Button onClick={end}>End exemption</Button>;
+  return (
+    <Button icon={Ban} onClick={begin}>
+      Exempt bucket
+    </Button>
+  );
+}
+
 function Protection({ isProtected }: { isProtected: boolean }) {
   if (!isProtected) return <>None: the owner can delete the snapshots</>;
   return (
@@ -131,7 +162,8 @@ function originOf({ own, volumeDefault }: Schedules, volume: string): string {
 }
 
 function BucketSchedule({ schedules, volume }: { schedules: Schedules; volume: string }) {
-  const { effective, nextDue, missed } = schedules;
+  const { effective, isExempt, nextDue, missed } = schedules;
+  if (isExempt) return <p class="muted">No schedule. An admin has exempted this bucket from its volume's default.</p>;
   if (!effective) return <p class="muted">No schedule. Set one, so that you can undo a mistake later.</p>;
   return (
     <>
@@ -156,17 +188,20 @@ export function ScheduleCard({ path }: { path: Address }) {
   const schedules = useGet(OF_BUCKET, { path });
   const fallback = schedules.data?.volumeDefault;
   const buttons = schedules.data && (
-    <ScheduleButtons
-      schedules={schedules.data}
-      noun="schedule"
-      removal={
-        fallback
-          ? `The volume's default then applies. It keeps ${formatTiers(fallback.tiers)}, and deletes older snapshots.`
-          : "No more snapshots are taken. The existing ones stay until you delete them or set another schedule."
-      }
-      save={(tiers, force) => api.put(OF_BUCKET, { path, query: { force }, body: { tiers } })}
-      remove={() => api.delete(OF_BUCKET, { path, query: { force: true } })}
-    />
+    <>
+      <ExemptionButton schedules={schedules.data} path={path} />
+      <ScheduleButtons
+        schedules={schedules.data}
+        noun="schedule"
+        removal={
+          fallback
+            ? `The volume's default then applies. It keeps ${formatTiers(fallback.tiers)}, and deletes older snapshots.`
+            : "No more snapshots are taken. The existing ones stay until you delete them or set another schedule."
+        }
+        save={(tiers, force) => api.put(OF_BUCKET, { path, query: { force }, body: { tiers } })}
+        remove={() => api.delete(OF_BUCKET, { path, query: { force: true } })}
+      />
+    </>
   );
   return (
     <Card title="Schedule" description="A bucket gets a new snapshot only if it has changed." actions={buttons}>
