@@ -36,6 +36,10 @@ pub trait Log: Send + Sync + 'static {
     fn layout(&self) -> Result<Option<u32>, CoreError> {
         Ok(Some(crate::tables::LAYOUT))
     }
+    /// Returns the sequence number of the last applied command. A log without a group has one command in each entry.
+    fn sequence(&self) -> Result<u64, CoreError> {
+        Ok(self.state().applied)
+    }
     /// Fails with `NotLeader` and the leader's address unless this member leads. A log without a group always does.
     fn require_leader(&self) -> impl Future<Output = Result<(), Error>> + Send {
         std::future::ready(Ok(()))
@@ -83,6 +87,9 @@ impl Log for Group<Core> {
     }
     fn layout(&self) -> Result<Option<u32>, CoreError> {
         Ok(Group::layout(self)?)
+    }
+    fn sequence(&self) -> Result<u64, CoreError> {
+        Ok(Group::sequence(self)?)
     }
     async fn require_leader(&self) -> Result<(), Error> {
         if Group::state(self).leader { Ok(()) } else { self.leader_term().await.map(drop) }

@@ -58,8 +58,13 @@ impl ReplicatedLog for LocalLog {
                 return stored.clone();
             }
             state.0 += 1;
-            let stamp =
-                Stamp { now_ms: 1_000_000 + state.0, term: 1, sequence: state.0, layout: crate::tables::LAYOUT };
+            let stamp = Stamp {
+                now_ms: 1_000_000 + state.0,
+                previous_ms: 0,
+                term: 1,
+                sequence: state.0,
+                layout: crate::tables::LAYOUT,
+            };
             let effects = ScmExecutor.execute(&self.store, stamp, command).unwrap();
             self.store.write(&effects.rows).unwrap();
             effects.hints.into_iter().for_each(|hint| self.wakeups.apply_hint(hint));

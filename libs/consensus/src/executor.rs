@@ -10,6 +10,8 @@ use ozone_kvstore::{Batch, Read};
 pub struct Stamp {
     /// The group's time in UTC milliseconds. It moves back only when a wrong time is corrected.
     pub now_ms: u64,
+    /// The time of the last command that changed rows, or 0. It exceeds `now_ms` right after a wrong time is corrected.
+    pub previous_ms: u64,
     /// The leader's term.
     pub term: u64,
     /// The command's sequence number, counted from 1 over the lifetime of the group. Numbers are never reused, so roles

@@ -207,7 +207,7 @@ mod tests {
 
         fn stamp(&mut self, now_ms: u64) -> Stamp {
             self.sequence += 1;
-            Stamp { now_ms, term: self.term, sequence: self.sequence, layout: 1 }
+            Stamp { now_ms, previous_ms: 0, term: self.term, sequence: self.sequence, layout: 1 }
         }
 
         fn command(&mut self, store: &MemStore, now_ms: u64) -> Mark {

@@ -170,7 +170,7 @@ mod tests {
     fn loaded_files_have_consistent_rows_and_need_an_empty_bucket() {
         let (dir, address) = (tempfile::tempdir().unwrap(), &address(&("vol".into(), "data".into())));
         let store = &RocksStore::open(&dir.path().join("store"), TABLES, &RocksOptions::default()).unwrap();
-        let stamp = |sequence| Stamp { now_ms: 1_000_000, term: 1, sequence, layout: LAYOUT };
+        let stamp = |sequence| Stamp { now_ms: 1_000_000, previous_ms: 0, term: 1, sequence, layout: LAYOUT };
         let mut create = bucket(address.clone(), "alice", Layout::FileSystemOptimized);
         create.inline = crate::core::command::InlinePolicy::Always;
         let created = execute(&SETTINGS, &NamespaceView::uncached(store), stamp(1), Command::CreateBucket(create));

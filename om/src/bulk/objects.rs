@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn row_size_matches_small_files() {
-        let stamp = Stamp { now_ms: 1_790_000_000_000, term: 1, sequence: 1_000_000, layout: LAYOUT };
+        let stamp = Stamp { now_ms: 1_790_000_000_000, previous_ms: 0, term: 1, sequence: 1_000_000, layout: LAYOUT };
         assert!((45..=50).contains(&encode_row(stamp, 7).len()), "{}", encode_row(stamp, 7).len());
     }
 }

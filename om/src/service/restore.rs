@@ -62,7 +62,7 @@ impl<L: Log> BucketService<L> {
 
     pub(super) async fn plan_restore(&self, context: &Context<'_>, wire: om::PlanRestore) -> Result<Bytes, Error> {
         let om::PlanRestore { restore, cursor, limit } = wire;
-        let restore = required(restore, "restore")?;
+        let (restore, sequence) = (required(restore, "restore")?, self.shared.log.sequence()?);
         let request = Request::new(convert::address(restore.bucket.clone())?, restore)?;
         let now_ms = self.shared.now_ms();
         let mut check = self.access.read_check(context);
@@ -70,7 +70,7 @@ impl<L: Log> BucketService<L> {
         let read = self.shared.read_blocking(move |view| {
             check.run(view)?;
             let request = request.choose_snapshot(view, now_ms)?;
-            plan::dry_run(view, &check.settings, (&check.caller, user.as_deref()), &request, (cursor, limit))
+            plan::dry_run(view, &check.settings, (&check.caller, user.as_deref()), &request, (cursor, limit, sequence))
         });
         Ok(reply(Op::RestorePlan(read.await?)))
     }

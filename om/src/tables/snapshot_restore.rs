@@ -21,7 +21,7 @@ pub const PROGRESS: Table = Table("restore_progress");
 /// The table of the changes that they have skipped.
 pub const SKIPPED: Table = Table("restore_skipped");
 
-/// What a restore does, and for whom. Tags 1–11 in use.
+/// What a restore does, and for whom. Tags 1–13 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRow {
     /// The resolved paths.
@@ -30,7 +30,8 @@ pub struct RestoreRow {
     /// The source, with the name that its snapshot had at the start.
     #[prost(message, required, tag = "2")]
     pub source: om::RestoreSource,
-    /// The sequence number of the source's snapshot; 0 = the source has only versions.
+    /// The sequence number of the source's snapshot. If the source is the versions, that of an earlier snapshot whose
+    /// journal has all keys that may differ, or 0.
     #[prost(uint64, tag = "3")]
     pub snapshot: u64,
     /// The ID of that snapshot's directory; 0 = the whole bucket.
@@ -57,6 +58,32 @@ pub struct RestoreRow {
     /// The key with which the restore ends. Absent before layout version 5.
     #[prost(message, optional, tag = "11")]
     pub origin: Option<super::secret::OriginRow>,
+    /// If the source is the bucket's versions, the [history time](super::period) that is restored; otherwise 0.
+    #[prost(uint64, tag = "12")]
+    pub history_ms: u64,
+    /// The dry run that the user has confirmed. Absent before layout version 5.
+    #[prost(message, optional, tag = "13")]
+    pub confirmed: Option<Confirmation>,
+}
+
+/// What a dry run has compared. Its client passes it to the start. Tags 1–5 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct Confirmation {
+    /// The bucket's ID.
+    #[prost(uint64, tag = "1")]
+    pub bucket: u64,
+    /// The last command before the first page.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// The sequence number of the source's snapshot; 0 = the source is the versions.
+    #[prost(uint64, tag = "3")]
+    pub snapshot: u64,
+    /// The time of those versions, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "4")]
+    pub versions_as_of_ms: u64,
+    /// The CRC-32C of the root directory's attributes, whose changes are not in the journal.
+    #[prost(fixed32, tag = "5")]
+    pub root_crc32c: u32,
 }
 
 /// A pass of a restore over its paths.

@@ -58,7 +58,7 @@ mod tests {
             let transition = Transition { subject: "s".into(), state: (n / 2).to_string(), event };
             let sample = Some(Sample { time_ms: n, ..Sample::default() });
             let command = Command::RecordHistory { transitions: vec![transition], sample };
-            let stamp = Stamp { now_ms: n, term: 1, sequence: n, layout: crate::tables::LAYOUT };
+            let stamp = Stamp { now_ms: n, previous_ms: 0, term: 1, sequence: n, layout: crate::tables::LAYOUT };
             store.write(&execute(&store, stamp, command).unwrap().rows).unwrap();
         }
         let samples = Sample::latest(&store, u64::MAX, usize::MAX).unwrap();

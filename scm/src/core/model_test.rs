@@ -58,7 +58,8 @@ impl FakeGroup {
     fn run(&mut self, command: Command) -> Outcome {
         self.now_ms += 7;
         self.sequence += 1;
-        let stamp = Stamp { now_ms: self.now_ms, term: 1, sequence: self.sequence, layout: self.layout };
+        let stamp =
+            Stamp { now_ms: self.now_ms, previous_ms: 0, term: 1, sequence: self.sequence, layout: self.layout };
         let outcome = execute(&self.store, stamp, command).unwrap();
         assert!(outcome.reply.is_ok() || outcome.rows.is_empty(), "a rejected command must change no rows");
         self.apply(outcome.rows.clone());

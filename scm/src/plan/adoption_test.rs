@@ -81,7 +81,7 @@ impl Recovered {
     }
 
     fn run(&self, command: Command) {
-        let stamp = Stamp { now_ms: 1000, term: 1, sequence: 1, layout: LAYOUT };
+        let stamp = Stamp { now_ms: 1000, previous_ms: 0, term: 1, sequence: 1, layout: LAYOUT };
         let outcome = core::execute(&self.store, stamp, command).unwrap();
         outcome.reply.unwrap();
         self.store.write(&outcome.rows).unwrap();

@@ -81,7 +81,7 @@ impl Cluster {
         let request = wire::AllocateBlocks { count: 16, max_block_length: BLOCK, ..Default::default() };
         let command = super::allocate::command(&self.scm, replication, &request, &[]).ok()?;
         self.sequence += 1;
-        let stamp = Stamp { now_ms: self.sequence, term: 1, sequence: self.sequence, layout: LAYOUT };
+        let stamp = Stamp { now_ms: self.sequence, previous_ms: 0, term: 1, sequence: self.sequence, layout: LAYOUT };
         let outcome = core::execute(&self.scm.log.view(), stamp, command).unwrap();
         self.scm.log.store().write(&outcome.rows).unwrap();
         let Ok(Reply::Allocated(ranges)) = outcome.reply else { panic!("the prepared allocation was rejected") };

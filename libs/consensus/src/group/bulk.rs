@@ -72,6 +72,7 @@ pub fn load(
         let copy = open(dir)?;
         let first_stamp = Stamp {
             now_ms: position.now_ms,
+            previous_ms: position.now_ms,
             term: position.last.term.0,
             sequence: position.sequence + 1,
             layout: position.layout,

@@ -458,6 +458,14 @@ impl<E: Executor> Group<E> {
         Ok(Position::read(&*self.store())?.filter(|position| position.sequence != 0).map(|position| position.layout))
     }
 
+    /// Returns the sequence number of the last command that this member has applied.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn sequence(&self) -> ozone_kvstore::Result<u64> {
+        Ok(Position::read(&*self.store())?.map_or(0, |position| position.sequence))
+    }
+
     /// Returns a receiver that is notified when the term or the number of voters in [`Group::state`] changes, and when
     /// this member gains or loses leadership.
     pub fn state_changes(&self) -> watch::Receiver<()> {

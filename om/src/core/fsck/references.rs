@@ -17,8 +17,8 @@ use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::version::VersionRow;
 use crate::tables::{
     TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, ldap_entry, lifecycle, meta,
-    open, part, past, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64, upload,
-    usage, value, version, volume, work,
+    open, part, past, period, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64,
+    upload, usage, value, version, volume, work,
 };
 
 /// How the rows of a table refer to blocks.
@@ -64,6 +64,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::CHANGES, Content::NoBlocks),
     (snapshot::SCOPES, Content::NoBlocks),
     (version::FOREIGN, Content::NoBlocks),
+    (snapshot::RESTORED, Content::NoBlocks),
     (snapshot::HELD, Content::NoBlocks),
     (snapshot::MOVES, Content::NoBlocks),
     (snapshot::RETAINED, Content::NoBlocks),
@@ -104,6 +105,8 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (identity::TABLE, Content::NoBlocks),
     (identity::POLICIES, Content::NoBlocks),
     (ldap_entry::TABLE, Content::NoBlocks),
+    (period::TABLE, Content::NoBlocks),
+    (period::ENDS, Content::NoBlocks),
     (usage::TABLE, Content::NoBlocks),
 ];
 

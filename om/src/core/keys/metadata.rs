@@ -69,7 +69,8 @@ pub(in crate::core) fn update(
             let removed = found.removed;
             let row = found.into_row();
             conditions.check(key, Some(&row))?;
-            let row = change(tx, &row)?;
+            let changed = change(tx, &row)?;
+            let row = tx.change_noncurrent(id, key.as_bytes(), &row, changed)?;
             let version_row = VersionRow { row: Some(row.clone()), removed };
             tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.generation), encode(&version_row));
             Ok(row)

@@ -28,6 +28,7 @@ pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError>
 pub(crate) fn accept_rollback(tx: &mut Tx<'_>, lost: Mark) -> Result<Op, CoreError> {
     TIMELINE.accept_loss(tx.view, tx.stamp, lost, &mut tx.batch)?;
     let restore = restore::get(tx.view)?;
+    tx.note_lost_history(restore.as_ref().filter(|row| !row.is_accepted).map(|row| row.created_ms))?;
     // The state from which a restore has taken the revocations may itself have lacked the last commands.
     if restore.as_ref().is_none_or(|row| row.is_accepted || row.carried_sequence < lost.sequence) {
         revocation::note_loss(tx.view, &mut tx.batch, tx.stamp)?;

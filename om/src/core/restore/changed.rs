@@ -47,15 +47,14 @@ pub(super) fn names(
     restore: &Restore,
     is_smaller: impl Fn(usize) -> Result<bool, CoreError>,
 ) -> Result<Option<Arc<Names>>, CoreError> {
-    let Some(snapshot) = restore.snapshot() else { return Ok(None) };
+    let Some(snapshot) = Some(restore.row.snapshot).filter(|sequence| *sequence != 0) else { return Ok(None) };
     let interval = (restore.bucket_id(), snapshot, last_change(view, restore.bucket_id(), restore.until)?);
-    let cache = view.cache().map(DirectoryCache::changed_names);
-    if let Some((_, names)) = cache.and_then(|it| it.0.lock().iter().find(|(key, _)| *key == interval).cloned()) {
+    if let Some(names) = cached(view, interval) {
         return Ok(names);
     }
     let mut limit = view.limits.restore_first_journal_entries;
     let names = loop {
-        match collect(view, interval, limit)? {
+        match collect(view, interval, limit, |_| true)? {
             Some(names) if restore.has_directories() => break Some(Arc::new(with_ancestors(view, interval, names)?)),
             Some(names) => break Some(Arc::new(names)),
             None if limit >= view.limits.restore_journal_entries => break None,
@@ -63,18 +62,54 @@ pub(super) fn names(
             None => limit *= 4,
         }
     };
-    if let Some(cache) = cache {
+    remember(view, interval, names.clone());
+    Ok(names)
+}
+
+/// Returns the names that were changed after a dry run, or `None` if there are too many.
+pub(super) fn since_dry_run(
+    view: &NamespaceView<'_>,
+    restore: &Restore,
+    sequence: u64,
+) -> Result<Option<Arc<Names>>, CoreError> {
+    let (bucket, last) = (restore.bucket_id(), last_change(view, restore.bucket_id(), restore.until)?);
+    if last <= sequence {
+        return Ok(Some(Arc::default()));
+    }
+    // The complement tells these names from those of a snapshot.
+    let key = (bucket, !sequence, last);
+    if let Some(names) = cached(view, key) {
+        return Ok(names);
+    }
+    let names = collect(view, (bucket, sequence, last), view.limits.restore_journal_entries, |row| !row.is_hidden)?;
+    let names = names.map(Arc::new);
+    remember(view, key, names.clone());
+    Ok(names)
+}
+
+/// The cache also remembers that there are too many names.
+fn cached(view: &NamespaceView<'_>, interval: Interval) -> Option<Option<Arc<Names>>> {
+    let cached = view.cache().map(DirectoryCache::changed_names)?.0.lock();
+    cached.iter().find(|(key, _)| *key == interval).map(|(_, names)| names.clone())
+}
+
+fn remember(view: &NamespaceView<'_>, interval: Interval, names: Option<Arc<Names>>) {
+    if let Some(cache) = view.cache().map(DirectoryCache::changed_names) {
         let mut cached = cache.0.lock();
-        cached.push_back((interval, names.clone()));
+        cached.push_back((interval, names));
         if cached.len() > CACHED_MAX {
             cached.pop_front();
         }
     }
-    Ok(names)
 }
 
 /// Returns the names in the journal, or `None` if it has more than `limit` entries.
-fn collect(view: &dyn Read, (bucket, mut from, to): Interval, limit: usize) -> Result<Option<Names>, CoreError> {
+fn collect(
+    view: &dyn Read,
+    (bucket, mut from, to): Interval,
+    limit: usize,
+    counts: fn(&ChangeRow) -> bool,
+) -> Result<Option<Names>, CoreError> {
     let mut names = Names::new();
     let mut examined = 0;
     'seek: while from < to {
@@ -91,7 +126,8 @@ fn collect(view: &dyn Read, (bucket, mut from, to): Interval, limit: usize) -> R
                 continue 'seek;
             }
             // A copy does not keep the store's buffer alive.
-            names.insert(Bytes::copy_from_slice(&decode::<ChangeRow>(snapshot::CHANGES, value)?.name));
+            let row: ChangeRow = decode(snapshot::CHANGES, value)?;
+            names.extend(counts(&row).then(|| Bytes::copy_from_slice(&row.name)));
         }
         break;
     }

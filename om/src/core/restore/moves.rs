@@ -136,6 +136,11 @@ impl<'a> MovesBack<'a> {
         if self.is_kept(parent)? { self.origin_if_kept(source) } else { Ok(None) }
     }
 
+    /// Returns the name that an entry of the bucket has in the source, if it was renamed since.
+    pub fn former_name(&self, before: &Side) -> Result<Option<Bytes>, CoreError> {
+        Ok(self.find(&before.row, self.interval.from)?.map(|source| source.name).filter(|name| *name != before.name))
+    }
+
     /// Returns whether an entry of the bucket is moved back to another name.
     pub fn leaves(&mut self, before: &Side) -> Result<bool, CoreError> {
         let Some(source) = self.find(&before.row, self.interval.from)? else { return Ok(false) };

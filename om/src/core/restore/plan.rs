@@ -10,15 +10,16 @@ use prost::Message;
 
 use super::apply::{Next, Step};
 use super::change::{Change, Kind};
-use super::request::Request;
+use super::request::{self, Request};
 use super::rights::{self, Checks, Rights};
-use super::sides::Sides;
+use super::sides::{Shape, Sides};
 use super::walk::{Event, Walk};
 use super::{Restore, RestoreCommand, changed, record, tally};
 use crate::core::command::Caller;
 use crate::core::queries::list::page_limit;
 use crate::core::{CoreError, NamespaceView, Settings};
-use crate::tables::snapshot_restore::{Pass, Position, Tally};
+use crate::tables::period;
+use crate::tables::snapshot_restore::{Confirmation, Pass, Position, Tally};
 
 /// LIMIT: denied changes after which a restore is refused.
 const DENIED_MAX: usize = 10_000;
@@ -59,6 +60,7 @@ pub(crate) fn next_steps(
 ) -> Result<Vec<RestoreCommand>, CoreError> {
     let Some((restore, progress)) = record::load_active(view, bucket, id)? else { return Ok(Vec::new()) };
     let caller = rights::authorize_all(view, settings, &restore, user.as_deref())?;
+    require_history(view, &restore)?;
     let permissions = rights::listing(view, settings, &caller, (&restore.address, &restore.bucket))?;
     let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
     let pass = progress.pass();
@@ -90,6 +92,34 @@ pub(crate) fn next_steps(
     Ok(numbered.map(|it| RestoreCommand::Step(Box::new(step(it)))).collect())
 }
 
+/// Fails if the bucket's history no longer covers the time of a restore, or never did as in release 0.3.0.
+fn require_history(view: &NamespaceView<'_>, restore: &Restore) -> Result<(), CoreError> {
+    let history = period::history(view, restore.bucket_id())?;
+    if restore.snapshot().is_some() || history.is_some_and(|it| it.complete_from_ms <= restore.row.history_ms) {
+        return Ok(());
+    }
+    let text = "the bucket's history of versions no longer reaches back to the restore's time";
+    Err(Error::new(ErrorCode::SnapshotNotFound, text).into())
+}
+
+/// Checks what the command does not: the access to paths that the request does not name, and that each prefix existed.
+fn check_paths(
+    sides: Sides<'_>,
+    settings: &Settings,
+    (request, user): (&Request, Option<&dyn Rights>),
+) -> Result<(), CoreError> {
+    let Sides { view, restore, .. } = sides;
+    if request.is_undo() {
+        rights::authorize_all(view, settings, restore, user)?;
+    }
+    for path in restore.row.paths.iter().filter(|it| !it.path.is_empty() && Shape::of(restore, it) == Shape::Prefix) {
+        if restore.snapshot().is_none() && !sides.source_has(&path.path)? {
+            return Err(request::missing(restore, &path.path));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the command that starts a restore, or that refuses it.
 pub(crate) fn start(
     view: &NamespaceView<'_>,
@@ -100,7 +130,9 @@ pub(crate) fn start(
     let denial = request.resolve(view, settings, caller).and_then(|restore| {
         let caller = rights::in_restore(caller.clone());
         let permissions = rights::listing(view, settings, &caller, (request.address(), &restore.bucket))?;
-        denial(Sides { view, restore: &restore, permissions: permissions.as_ref() }, settings, user)
+        let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+        check_paths(sides, settings, (&request, user))?;
+        denial(sides, settings, user)
     });
     match denial {
         Ok(None) => Ok(RestoreCommand::Start(Box::new(request))),
@@ -143,28 +175,38 @@ struct Cursor {
     /// The end of the journal at the first page, so that all pages use the same changed names.
     #[prost(uint64, tag = "3")]
     until: u64,
-    #[prost(uint64, tag = "4")]
-    snapshot: u64,
+    #[prost(message, required, tag = "5")]
+    confirmation: Confirmation,
 }
 
-/// Returns one page of the changes that a restore would make now.
+/// Returns one page of the changes that a restore would make now. `view` has at least the commands up to `sequence`.
 pub(crate) fn dry_run(
     view: &NamespaceView<'_>,
     settings: &Settings,
     (caller, user): (&Caller, Option<&dyn Rights>),
     request: &Request,
-    (cursor, limit): (Bytes, u32),
+    (cursor, limit, sequence): (Bytes, u32, u64),
 ) -> Result<om::RestorePlan, CoreError> {
-    let restore = request.resolve(view, settings, caller)?;
-    let snapshot = restore.row.snapshot;
     let invalid = || Error::invalid("invalid cursor: it is not from an earlier page of this dry run");
-    let Cursor { position, mut tally, until, .. } = match cursor.is_empty() {
-        true => Cursor { until: changed::last_change(view, restore.bucket_id(), u64::MAX)?, ..Cursor::default() },
-        false => Cursor::decode(cursor).ok().filter(|cursor| cursor.snapshot == snapshot).ok_or_else(invalid)?,
+    let earlier = (!cursor.is_empty()).then(|| Cursor::decode(cursor).map_err(|_| invalid())).transpose()?;
+    let is_first = earlier.is_none();
+    let request =
+        &earlier.as_ref().map_or_else(|| request.clone(), |it| request.clone().with_time_of(&it.confirmation));
+    let restore = request.resolve(view, settings, caller)?;
+    let Cursor { position, mut tally, until, confirmation } = match earlier {
+        Some(cursor) => Some(cursor).filter(|it| restore.has_source_of(&it.confirmation)).ok_or_else(invalid)?,
+        None => Cursor {
+            until: changed::last_change(view, restore.bucket_id(), u64::MAX)?,
+            confirmation: restore.confirmation(sequence),
+            ..Cursor::default()
+        },
     };
     let (restore, caller) = (Restore { until, ..restore }, &rights::in_restore(caller.clone()));
     let permissions = rights::listing(view, settings, caller, (request.address(), &restore.bucket))?;
     let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    if is_first || request.is_undo() {
+        check_paths(sides, settings, (request, user))?;
+    }
     let mut changes = Vec::new();
     let end = page(sides, position, |walk, change| {
         tally::add(sides, &mut tally, &change, walk.ancestors())?;
@@ -179,11 +221,11 @@ pub(crate) fn dry_run(
     Ok(om::RestorePlan {
         source: Some(restore.row.source.clone()),
         changes,
-        confirmation: Bytes::new(),
+        confirmation: confirmation.encode_to_vec().into(),
         counts: Some(tally.counts),
         refusal: refusal.unwrap_or_default(),
         next: end
-            .map(|position| Cursor { position, tally, until, snapshot }.encode_to_vec().into())
+            .map(|position| Cursor { position, tally, until, confirmation }.encode_to_vec().into())
             .unwrap_or_default(),
     })
 }

@@ -41,6 +41,17 @@ fn row(view: &dyn Read, bucket: BucketId, id: u64) -> Result<RestoreRow, CoreErr
     Ok(row.ok_or_else(|| corrupt(table::TABLE, format_args!("restore {id} has only its progress")))?)
 }
 
+/// Returns the paths that a restore changes, the last first as an undo needs them, if it still has its record.
+pub(super) fn targets(view: &dyn Read, bucket: BucketId, id: u64) -> Result<Option<Vec<om::RestorePath>>, CoreError> {
+    let row: Option<RestoreRow> = tables::get(view, table::TABLE, &table::key(bucket, id))?;
+    let target = |it: &om::RestorePath| om::RestorePath {
+        path: it.target().clone(),
+        is_prefix: it.is_prefix,
+        ..Default::default()
+    };
+    Ok(row.map(|row| row.paths.iter().rev().map(target).collect()))
+}
+
 pub(super) fn load_active(
     view: &dyn Read,
     id: BucketId,
@@ -86,9 +97,9 @@ pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError>
     let bucket = BucketRow { shares_blocks: true, ..tx.bucket(request.address())? };
     let (bucket_id, id) = (BucketId(bucket.id), tx.stamp.sequence);
     let (started_ms, origin) = (tx.stamp.now_ms, origin::of_caller(tx)?);
-    let row = RestoreRow { started_ms, origin, ..request.resolve(tx.view, tx.settings, &tx.caller)?.row };
+    let row = RestoreRow { started_ms, origin, ..request.resolve(tx.view, tx.settings, &tx.caller)?.into_row(tx)? };
     make_room(tx, bucket_id)?;
-    let undo_snapshot = snapshot::create_automatic(tx, bucket, PREFIX, SnapshotOrigin::Restore)?;
+    let undo_snapshot = snapshot::create_automatic(tx, bucket, PREFIX, SnapshotOrigin::Restore, &row.paths)?;
     let progress = ProgressRow {
         state: RestoreState::Checking.into(),
         snapshot: row.snapshot,
@@ -235,7 +246,7 @@ fn may_see(caller: &Caller, bucket: &BucketRow, row: &RestoreRow) -> bool {
     caller.admin || caller.is(&bucket.owner) && caller.session_policy.is_empty() || is_author
 }
 
-fn visible(
+pub(super) fn visible(
     view: &dyn Read,
     caller: &Caller,
     (address, bucket): (&Address, &BucketRow),

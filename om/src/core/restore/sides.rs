@@ -11,6 +11,7 @@ use ozone_kvstore::{Table, prefix_end};
 use ozone_proto::om::v1::RestorePath;
 
 use super::changed::Names;
+use super::versions::Source;
 use super::{Restore, lossy, without_slash};
 use crate::core::access::Permissions;
 use crate::core::directories::children;
@@ -22,7 +23,7 @@ use crate::core::{CoreError, NamespaceView};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::{self, UsageRow};
-use crate::tables::{decode, past, version};
+use crate::tables::{decode, past, period, version};
 
 /// What a resolved path stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,6 +70,8 @@ pub(super) struct Pair {
     /// The last component of the path, or the part of a key that follows the prefix.
     pub part: Bytes,
     pub source: Option<Side>,
+    /// Whether the source is unknown, because the version of its time was erased.
+    pub is_erased: bool,
     pub before: Option<Side>,
 }
 
@@ -126,16 +129,22 @@ impl Sides<'_> {
         Ok(None)
     }
 
-    fn source_entry(&self, name: &[u8]) -> Result<Option<Side>, CoreError> {
-        let shown = self.restore.snapshot().map(|snapshot| self.entry(name, Some(snapshot))).transpose()?;
-        self.with_version(name, shown.flatten())
+    /// Completes a pair whose source is a snapshot's entry, unless the source is the versions.
+    fn with_version(&self, level: &Level, pair: Pair) -> Result<Pair, CoreError> {
+        let Some(prefix) = level.source.as_ref().filter(|_| self.restore.snapshot().is_none()) else { return Ok(pair) };
+        Ok(match self.version_at(&[prefix, &pair.part[..]].concat(), self.restore.row.history_ms)? {
+            Source::Absent => pair,
+            Source::Present(side) => Pair { source: Some(*side), ..pair },
+            Source::Erased => Pair { is_erased: true, ..pair },
+        })
     }
 
     pub fn pair(&self, level: &Level, part: Bytes) -> Result<Pair, CoreError> {
-        let name = |prefix: &Vec<u8>| [prefix, &part[..]].concat();
-        let source = level.source.as_ref().map(|prefix| self.source_entry(&name(prefix))).transpose()?;
-        let before = level.before.as_ref().map(|prefix| self.entry(&name(prefix), self.restore.before)).transpose()?;
-        Ok(Pair { part, source: source.flatten(), before: before.flatten() })
+        let entry = |prefix: &Vec<u8>, as_of| self.entry(&[prefix, &part[..]].concat(), as_of);
+        let source = level.source.as_ref().zip(self.restore.snapshot()).map(|(prefix, it)| entry(prefix, Some(it)));
+        let before = level.before.as_ref().map(|prefix| entry(prefix, self.restore.before));
+        let (source, before) = (source.transpose()?.flatten(), before.transpose()?.flatten());
+        self.with_version(level, Pair { part, source, is_erased: false, before })
     }
 
     pub fn top(&self, path: &RestorePath) -> Result<Top, CoreError> {
@@ -158,7 +167,7 @@ impl Sides<'_> {
         let parts = path.target().split(|byte| *byte == b'/');
         let first_missing = (missing != 0).then(|| Vec::from_iter(parts.take(ancestors.len() + 1)).join(&b'/'));
         Ok(Top {
-            pair: Pair { part: Bytes::new(), source, before },
+            pair: Pair { source, before, ..Pair::default() },
             source_ancestors,
             ancestors,
             missing,
@@ -200,14 +209,17 @@ impl Sides<'_> {
         Ok(keys.next().transpose()?.is_some())
     }
 
-    /// Returns whether the source's snapshot, or a version of any time, has a key that starts with `prefix`.
-    pub fn source_may_have(&self, prefix: &[u8]) -> Result<bool, CoreError> {
-        let restore = self.restore;
-        Ok(restore.snapshot().is_some() && self.has_keys(prefix, restore.snapshot())?
-            || restore.row.source.versions_as_of_ms != 0
-                && (self.has_keys(prefix, None)?
-                    || !self.earlier_parts(version::TABLE, prefix, None)?.is_empty()
-                    || !self.earlier_parts(past::TABLE, prefix, None)?.is_empty()))
+    /// Returns whether a key that starts with `prefix` existed in the source.
+    pub fn source_has(&self, prefix: &[u8]) -> Result<bool, CoreError> {
+        let level = Level { source: Some(prefix.to_vec()), before: None };
+        let mut pairs = self.pairs(&level, None)?;
+        while let Some(last) = pairs.last() {
+            if pairs.iter().any(|pair| pair.source.is_some() || pair.is_erased) {
+                return Ok(true);
+            }
+            pairs = self.pairs(&level, Some(&last.part))?;
+        }
+        Ok(false)
     }
 
     /// Returns the next entries of one side that follow the part `after`.
@@ -233,7 +245,7 @@ impl Sides<'_> {
         rows.map(|(name, row)| Ok(side(name.clone(), without_slash(&name).len(), decode(key::TABLE, row)?))).collect()
     }
 
-    /// Returns the parts of the next rows in the table `version` or `past`. A key with several rows is repeated.
+    /// Returns the parts of the next rows in the table `version` or `period`. A key with several rows is repeated.
     fn earlier_parts(&self, table: Table, prefix: &[u8], after: Option<&Bytes>) -> Result<Vec<Bytes>, CoreError> {
         let id = self.restore.bucket_id();
         let start = after.and_then(|after| prefix_end(&past::prefix(id, &[prefix, after].concat())));
@@ -260,10 +272,10 @@ impl Sides<'_> {
                 let listed = self.list(prefix, after, restore.snapshot())?;
                 ends.extend(listed.get(self.view.limits.restore_batch - 1).map(|(part, _)| part.clone()));
                 listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().source = Some(side));
-            }
-            if restore.row.source.versions_as_of_ms != 0 {
+            } else {
                 let current = self.list(prefix, after, None)?.into_iter().map(|(part, _)| part).collect();
-                let [versions, erased] = [version::TABLE, past::TABLE].map(|it| self.earlier_parts(it, prefix, after));
+                let [versions, erased] =
+                    [version::TABLE, period::TABLE].map(|it| self.earlier_parts(it, prefix, after));
                 for parts in [current, versions?, erased?] {
                     ends.extend(parts.get(self.view.limits.restore_batch - 1).cloned());
                     parts.into_iter().for_each(|part| _ = pairs.entry(part).or_default());
@@ -272,11 +284,7 @@ impl Sides<'_> {
         }
         let end = ends.into_iter().min();
         let complete = pairs.into_iter().take_while(|(part, _)| end.as_ref().is_none_or(|end| part <= end));
-        let with_version = |(part, pair): (Bytes, Pair)| {
-            let name = [level.source.as_deref().unwrap_or_default(), &part[..]].concat();
-            Ok(Pair { part, source: self.with_version(&name, pair.source)?, before: pair.before })
-        };
-        complete.map(with_version).collect()
+        complete.map(|(part, pair)| self.with_version(level, Pair { part, ..pair })).collect()
     }
 
     /// Like [`Self::pairs`] for a level that is the same on both sides, but reads only the names that have changed.
@@ -290,21 +298,14 @@ impl Sides<'_> {
 
     /// Reads the source of a change again, because a conversion may have given it other blocks since the plan.
     pub fn reread(&self, side: &Side) -> Result<KeyRow, CoreError> {
-        let id = self.restore.bucket_id();
-        let generation = side.row.generation;
-        let found = match side.place {
-            Place::Side => row_at(self.view, id, &side.name, self.restore.snapshot())?,
-            // The data of a deleted snapshot is not retained, even if its rows still are.
-            Place::OtherSnapshot(sequence) => match Scope::root(id).at(self.view, sequence)? {
-                Some(_) => row_at(self.view, id, &side.name, Some(sequence))?,
-                None => None,
-            },
-            Place::Version => match key::get(self.view, id, &side.name)?.filter(|row| row.generation == generation) {
-                Some(current) => Some(current),
-                None => version::get(self.view, id, &side.name, generation)?.and_then(|version| version.row),
+        let found = match self.restore.snapshot() {
+            Some(snapshot) => row_at(self.view, self.restore.bucket_id(), &side.name, Some(snapshot))?,
+            None => match self.version_at(&side.name, self.restore.row.history_ms)? {
+                Source::Present(side) => Some(side.row),
+                Source::Absent | Source::Erased => None,
             },
         };
         let erased = || Error::new(ErrorCode::VersionNotFound, "its version was erased during the restore").into();
-        found.filter(|row| !row.is_hidden()).ok_or_else(erased)
+        found.ok_or_else(erased)
     }
 }

@@ -75,7 +75,7 @@ impl Tx<'_> {
         let location = EntryLocation { name: name.to_vec(), ancestors: Vec::new() };
         self.delete_entry(bucket, &location, &old)?;
         self.make_noncurrent(bucket, &location, &old, hidden)?;
-        self.reveal_newest(bucket, &location, &BTreeSet::new(), None)
+        self.reveal_newest(bucket, &location, &BTreeSet::new())
     }
 
     /// Gives a hidden version another ID, because the source sends a version with its ID again.

@@ -3,6 +3,7 @@
 pub(super) mod assigned_id;
 mod hidden;
 pub(super) mod object_lock;
+pub(crate) mod periods;
 pub(super) mod replica;
 #[cfg(test)]
 mod replica_test;

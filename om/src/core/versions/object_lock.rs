@@ -60,7 +60,7 @@ fn check_time(lock: &LockRow, now_ms: u64) -> Result<(), Error> {
 }
 
 /// Adds the bucket's default retention to a new key's metadata, unless the key specifies its own.
-pub(super) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u64) -> Option<MetaRow> {
+pub(crate) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u64) -> Option<MetaRow> {
     let Some(default) = bucket.lock.as_ref().filter(|default| default.mode != 0) else { return meta };
     let meta = meta.unwrap_or_default();
     let lock = meta.lock.unwrap_or_default();
@@ -81,6 +81,12 @@ fn retain_until_ms(default: &BucketLockRow, now_ms: u64) -> u64 {
 /// to this build.
 fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
     lock.until_ms > now_ms && !(bypass && lock.mode < COMPLIANCE)
+}
+
+/// Returns whether a legal hold or a retention period protects a version at the confirmed time `now_ms`.
+pub(crate) fn is_locked(row: &KeyRow, now_ms: u64) -> bool {
+    let lock = row.meta.as_ref().and_then(|meta| meta.lock.as_ref());
+    lock.is_some_and(|lock| lock.legal_hold == Some(true) || is_retained(lock, now_ms, false))
 }
 
 /// Checks that neither a legal hold nor a retention period prevents deleting a version.

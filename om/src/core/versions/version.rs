@@ -32,7 +32,6 @@ use crate::core::transaction::{Tx, bucket_address, find_bucket};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
-use crate::tables::time_range::TimeRange;
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
@@ -243,6 +242,8 @@ impl Tx<'_> {
             }
             None => {}
         }
+        // This spares the write a copy of the row.
+        let row = KeyRow { current_from_ms: self.period_now(id)?, ..row };
         if enabled {
             let mut row = KeyRow { versioned: true, null_version: null, ..row };
             if bucket.site.is_some() && !row.is_copy() && row.assigned_id.is_none() {
@@ -287,7 +288,8 @@ impl Tx<'_> {
         self.preserve_noncurrent(bucket, &location.name, old)?;
         self.count_entry(bucket, location, old, Sign::Subtract)?;
         self.end_lease(bucket, old.lease)?;
-        self.add_version_row(bucket, &location.name, KeyRow { lease: 0, ..new }, self.stamp.sequence)
+        let row = KeyRow { lease: 0, current_until_ms: self.period_now(bucket)?, ..new };
+        self.add_version_row(bucket, &location.name, row, self.stamp.sequence)
     }
 
     /// Permanently deletes a noncurrent version or a delete marker.
@@ -352,27 +354,23 @@ impl Tx<'_> {
             }
             deleted.push(Ok(reply));
         }
-        let Some(latest) = latest.filter(|row| deleted_generations.contains(&row.generation)) else {
+        if !latest.is_some_and(|row| deleted_generations.contains(&row.generation)) {
             return Ok(deleted);
-        };
+        }
         if let Some(row) = &current {
-            self.batch.delete(key::TABLE, key::key(id, name));
+            self.delete_row(id, name, row)?;
             self.retire_entry(id, &location, row)?;
         }
-        let marker = TimeRange { from_ms: latest.age_start_ms(), until_ms: self.stamp.now_ms };
-        let marker = current.is_none().then_some(marker);
-        self.reveal_newest(id, &location, &deleted_generations, marker)?;
+        self.reveal_newest(id, &location, &deleted_generations)?;
         Ok(deleted)
     }
 
-    /// Makes a key's newest version that is neither hidden nor `deleted` its latest. `marker` is the lifetime of the
-    /// delete marker that was the latest, if one was.
+    /// Makes a key's newest version that is neither hidden nor `deleted` its latest.
     pub(super) fn reveal_newest(
         &mut self,
         bucket: BucketId,
         location: &EntryLocation,
         deleted: &BTreeSet<u64>,
-        marker: Option<TimeRange>,
     ) -> Result<(), CoreError> {
         let view = self.view;
         let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, &location.name), Bound::Unbounded)?;
@@ -385,7 +383,7 @@ impl Tx<'_> {
                 let row = next.into_row();
                 self.remove_version_row(bucket, &location.name, &row)?;
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
-                let row = KeyRow { since: self.stamp.sequence, deleted_during: marker.or(row.deleted_during), ..row };
+                let row = KeyRow { since: self.stamp.sequence, ..row };
                 self.put_entry(bucket, location, &row)?;
             }
             break;

@@ -42,7 +42,9 @@ impl Items {
             Op::ConcatFiles(om::ConcatFiles { bucket, target, sources, .. }) => {
                 Self::keys(bucket, [target].into_iter().chain(sources.iter().map(|source| &source.path)))
             }
-            Op::StartRestore(request) | Op::PlanRestore(om::PlanRestore { restore: Some(request), .. }) => {
+            Op::StartRestore(request) | Op::PlanRestore(om::PlanRestore { restore: Some(request), .. })
+                if request.undo == 0 =>
+            {
                 let paths = request.paths.iter().filter(|path| !path.target().is_empty());
                 let changes = paths.clone().map(|path| if path.is_prefix { PREFIX_RESTORE } else { "" });
                 let targets = Self::keys(&request.bucket, paths.map(om::RestorePath::target));

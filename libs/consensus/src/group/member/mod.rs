@@ -464,7 +464,7 @@ impl<E: Executor> Member<E> {
             }
             let sequence = E::sequence_floor(&command).max(state.sequence + 1);
             let layout = self.parts.position.layout.max(state.proposed_layout);
-            let stamp = Stamp { now_ms, term: term.0, sequence, layout };
+            let stamp = Stamp { now_ms, previous_ms: state.now_ms, term: term.0, sequence, layout };
             let view = View::new(&*self.parts.store, &self.overlay);
             let is_exempt = || E::frees_space(&command) || has_spare_reserve && E::may_free_space(&command);
             let refusal = disk_full.as_ref().filter(|_| !is_exempt());
