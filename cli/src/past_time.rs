@@ -52,7 +52,7 @@ impl PastTime {
         let ms = u64::try_from(time.timestamp().as_millisecond()).ok().filter(|ms| *ms > 0);
         let ms = ms.with_context(|| format!("{} is not after 1970-01-01 00:00 UTC", format(&time)))?;
         // Most listings cut off the milliseconds, and a time that is copied from one must include its entry.
-        let rest_ms = if time.subsec_nanosecond() == 0 { 999 } else { 0 };
+        let rest_ms = if time.subsec_nanosecond() == 0 && !has_milliseconds(text) { 999 } else { 0 };
         Ok(Self { last_ms: (ms + rest_ms).min(now.timestamp().as_millisecond().try_into()?), time })
     }
 
@@ -66,9 +66,9 @@ impl PastTime {
         self.last_ms
     }
 
-    /// Formats another time in this one's zone, so that the two are easy to compare.
-    pub fn in_same_zone(&self, ms: u64) -> String {
-        in_zone(ms, self.time.time_zone().clone())
+    /// Formats another time to the millisecond in this one's zone, so that the two are easy to compare.
+    pub fn exact_in_same_zone(&self, ms: u64) -> String {
+        in_zone(ms, self.time.time_zone().clone(), format_exact)
     }
 }
 
@@ -78,22 +78,55 @@ impl fmt::Display for PastTime {
     }
 }
 
-/// Formats milliseconds since the Unix epoch to the second, in this host's zone, or in UTC if that is unknown.
-pub fn local(ms: u64) -> String {
-    in_zone(ms, TimeZone::try_system().unwrap_or(TimeZone::UTC))
+/// Returns whether a valid time was typed with a fraction of a second, even if that is zero.
+fn has_milliseconds(text: &str) -> bool {
+    let has_fraction = |word: &str| word.contains([':', 'T']) && (word.contains(".0") || word.contains(",0"));
+    let digits = text.trim_start_matches('@');
+    text.split_whitespace().any(has_fraction) || digits.len() == 13 && digits.parse::<u64>().is_ok()
 }
 
-fn in_zone(ms: u64, zone: TimeZone) -> String {
-    let time = Timestamp::from_second((ms / 1000).cast_signed());
-    time.map_or_else(|_| format!("{ms} ms after 1970"), |time| format(&time.to_zoned_datetime(zone)))
+/// Returns this host's zone, or UTC if that is unknown.
+fn local_zone() -> TimeZone {
+    TimeZone::try_system().unwrap_or(TimeZone::UTC)
+}
+
+/// Formats milliseconds since the Unix epoch to the second, with this host's zone.
+pub fn local(ms: u64) -> String {
+    in_zone(ms - ms % 1000, local_zone(), format)
+}
+
+/// Like [`local`], but to the millisecond.
+pub fn exact_local(ms: u64) -> String {
+    in_zone(ms, local_zone(), format_exact)
+}
+
+/// Formats a time in this host's zone with a `strftime` pattern. A time after the year 9999 is shown as its last days.
+pub fn local_as(ms: u64, pattern: &str) -> String {
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
+    time.to_zoned_datetime(local_zone()).strftime(pattern).to_string()
+}
+
+fn in_zone(ms: u64, zone: TimeZone, format: fn(&ZonedDateTime) -> String) -> String {
+    let time = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| format!("{ms} ms after 1970"), |time| format(&time.to_zoned_datetime(zone)))
 }
 
 /// Formats a time as `2027-01-03 14:30:00 +01:00 (Europe/Berlin)`, which [`PastTime::parse`] accepts.
 fn format(time: &ZonedDateTime) -> String {
+    with_zone(time, "%F %T%.f")
+}
+
+/// Like [`format`], but always with milliseconds, so that the text does not stand for a whole second.
+fn format_exact(time: &ZonedDateTime) -> String {
+    with_zone(time, "%F %T%.3f")
+}
+
+fn with_zone(time: &ZonedDateTime, pattern: &str) -> String {
     let abbreviation = time.strftime("%Z").to_string();
     let is_word = abbreviation.starts_with(|letter: char| letter.is_ascii_alphabetic());
     let name = time.time_zone().iana_name().or(is_word.then_some(&abbreviation));
-    format!("{}{}", time.strftime("%F %T%.f %:z"), name.map(|name| format!(" ({name})")).unwrap_or_default())
+    let name = name.map(|name| format!(" ({name})")).unwrap_or_default();
+    format!("{} {}{name}", time.strftime(pattern), time.strftime("%:z"))
 }
 
 fn whole_second(time: &ZonedDateTime) -> Result<ZonedDateTime> {
@@ -392,7 +425,22 @@ mod tests {
         assert_eq!(parse("2027-01-04 01:00").last_ms(), monday_ms + 999);
         assert_eq!(parse(&crate::render::time(monday_ms + 7)).last_ms(), monday_ms + 7);
         assert_eq!(parse("now").last_ms().cast_signed(), now().timestamp().as_millisecond());
-        assert_eq!(parse("1pm UTC").in_same_zone(monday_ms + 7), "2027-01-04 00:00:00 +00:00 (UTC)");
+        assert_eq!(parse("1pm UTC").exact_in_same_zone(monday_ms + 7), "2027-01-04 00:00:00.007 +00:00 (UTC)");
+    }
+
+    #[test]
+    fn displayed_time_includes_its_entry_and_nothing_that_is_displayed_as_later() {
+        for ms in [1_799_020_800_000, 1_799_020_842_007] {
+            for exact in [crate::render::time(ms), parse("1pm").exact_in_same_zone(ms), ms.to_string()] {
+                assert_eq!(parse(&exact).last_ms(), ms, "{exact}");
+            }
+        }
+        // The forms of `ozone fs -ls` and of the console.
+        for text in
+            ["2027-01-04 01:00:42", "Jan 4, 2027, 01:00:42", "Jan 4, 2027, 09:00:42 GMT+9", "4 Jan 2027, 1:00:42"]
+        {
+            assert_eq!(parse(text).last_ms(), 1_799_020_842_999, "{text}");
+        }
     }
 
     #[test]

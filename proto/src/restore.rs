@@ -1,6 +1,6 @@
 //! Methods of the messages of a restore that the OM and its clients share.
 
-use crate::om::v1::{RestoreAction, RestoreCounts, RestorePath, RestoreState, RestoreStatus};
+use crate::om::v1::{RestoreAction, RestoreCounts, RestorePath, RestoreSource, RestoreState, RestoreStatus};
 
 impl RestoreCounts {
     /// Returns the number of changes.
@@ -34,9 +34,24 @@ impl RestorePath {
     }
 }
 
+impl RestoreSource {
+    /// Returns the time whose state the restore brings back.
+    pub const fn moment_ms(&self) -> u64 {
+        if self.versions_as_of_ms == 0 { self.snapshot_created_ms } else { self.versions_as_of_ms }
+    }
+}
+
 impl RestoreStatus {
     /// Returns whether the restore may still change the bucket.
     pub fn is_active(&self) -> bool {
         matches!(self.state(), RestoreState::Checking | RestoreState::Running)
+    }
+
+    /// Returns why the restore cannot be undone now, if it cannot.
+    pub fn obstacle_to_undo(&self) -> Option<&'static str> {
+        if self.is_active() {
+            return Some("it has not ended; wait for it, or cancel it");
+        }
+        self.undo_snapshot.is_empty().then_some("it has changed nothing, or its snapshot was deleted")
     }
 }

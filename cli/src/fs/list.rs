@@ -14,7 +14,7 @@ use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 
 use super::{FsShell, visit};
-use crate::{apache, render};
+use crate::{apache, past_time, render};
 
 // The arguments of `ls`.
 #[derive(Args, Debug)]
@@ -51,9 +51,9 @@ pub struct ListArgs {
     paths: Vec<String>,
 }
 
-/// Formats a timestamp to the minute, such as `2026-12-21 07:20`.
+/// Formats a timestamp in the local zone. Unlike Hadoop's, it has seconds, so that `--as-of` of it includes its file.
 fn format_time(ms: u64) -> String {
-    Utc::from_ms(ms).format("%F %R").to_string()
+    past_time::local_as(ms, if apache::is_selected() { "%F %R" } else { "%F %T" })
 }
 
 pub fn format_size(bytes: u64, human: bool) -> String {
@@ -208,7 +208,7 @@ pub async fn stat(shell: &FsShell, format: &str, path: &str) -> Result<()> {
             Some('g') => text += status.group(),
             Some('a') => text += &format!("{:o}", status.mode),
             Some('y') if apache::is_selected() => text += &apache::fs::stat_time(status.modified_ms),
-            Some('y') => text += &format_time(status.modified_ms),
+            Some('y') => text += &Utc::from_ms(status.modified_ms).format("%F %R").to_string(),
             Some('Y') => text += &status.modified_ms.to_string(),
             Some(other) => text.push(other),
             None => text.push('%'),

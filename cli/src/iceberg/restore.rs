@@ -3,6 +3,8 @@
 //! A table is its files and a pointer in the catalog. One restore of the OM brings back the files and then the pointer,
 //! so a reader sees either the present table or the complete earlier one.
 
+use std::io::{self, IsTerminal};
+
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
@@ -69,6 +71,7 @@ impl RestoreArgs {
         let job = |paths| Job::new(&address, source.clone(), paths, output);
         cluster.run(Manager::Om, None, async |connection| {
             let live = Catalog { connection: &connection, bucket: address.require_bucket()?, root: String::new() };
+            let generation = live.generation(&name).await?;
             let planned = plan(&live, &name, &source, job).await;
             let (job, naming) = planned.with_context(|| format!("failed to restore {name} {source}"))?;
             let effect = naming.describe(&name);
@@ -78,14 +81,24 @@ impl RestoreArgs {
                 note();
                 return job.dry_run(&connection).await;
             }
+            // A skipped file would be missing from the table.
+            let plan = job.check(&connection).await?;
+            plan.require_complete().with_context(|| format!("failed to restore {name} {source}"))?;
+            let asks = !self.yes && io::stdin().is_terminal();
             match (&naming, &effect) {
                 _ if self.yes => {}
                 (Naming::Replaces(_), Some(effect)) => confirm_async(render::name(effect.as_bytes())).await?,
-                _ => job.confirm(&connection, effect.as_deref()).await?,
+                _ if asks => job.confirm(&plan, effect.as_deref()).await?,
+                _ => {}
             }
+            // The user confirms the table as a whole. The OM's confirmation would skip a file that was deleted during
+            // the question, and still restore the pointer.
+            ensure!(
+                !asks || live.generation(&name).await? == generation,
+                "{name} has changed since the dry run, so nothing was restored; run the command again"
+            );
             // ORDER: the rename comes first. With two pointers, a purge of one name would destroy the other's files.
             if let Naming::RenamedTo(present, generation) = &naming {
-                job.check(&connection).await?;
                 let renamed = live.rename(present, *generation, &name).await;
                 renamed.with_context(|| format!("failed to rename {present} back to {name}"))?;
             }
@@ -141,7 +154,7 @@ async fn plan(
     let past = Catalog { connection, bucket: live.bucket.clone(), root: format!(".snapshot/{snapshot}/") };
     let (table, naming) = identify(live, &past, name).await.map_err(|error| match source {
         Source::AsOf(_) => error.context(format!("snapshot {snapshot}")),
-        Source::Snapshot(_) => error,
+        Source::Snapshot(_) | Source::Undo(_) => error,
     })?;
     let warehouse = &live.bucket.bucket;
     let metadata = table.metadata_key(warehouse).map_err(|error| anyhow!(error.message))?;
@@ -249,6 +262,11 @@ impl Catalog<'_> {
             data.extend_from_slice(&chunk);
         }
         Ok(Some(Pointer { data, generation: download.info.generation }))
+    }
+
+    /// Returns the generation of a name's pointer, which every commit changes.
+    async fn generation(&self, name: &TableName) -> Result<Option<u64>> {
+        Ok(self.read(name).await?.map(|pointer| pointer.generation))
     }
 
     /// Returns the table of this name if it has the ID `uuid`.

@@ -125,7 +125,7 @@ pub enum Command {
     /// no data, and first takes a snapshot from which it can be undone for 7 days. It skips and reports the keys that
     /// change while it runs, and the command then fails. If the command is interrupted, the restore continues.
     Restore(RestoreArgs),
-    /// List, follow and cancel the restores of a bucket
+    /// List, follow, cancel and undo the restores of a bucket
     #[command(subcommand)]
     Restores(Restores),
 }

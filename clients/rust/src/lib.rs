@@ -92,6 +92,7 @@ pub mod prune;
 pub mod read;
 pub mod scm;
 pub mod snapshot_diff;
+mod undo;
 pub mod upload;
 #[doc(hidden)]
 pub mod worker;

@@ -1,13 +1,17 @@
 """Restores single tables with `ozone iceberg restore`, and queries them with PyIceberg."""
 
 import json
+import os
+import pty
 import shlex
+import subprocess
 
 import pyarrow
 import pytest
 from pyiceberg import exceptions
 
 from harness.program import assert_failed, attempt, output, program
+from harness.wait import TIMEOUT
 
 ROWS = pyarrow.table({"id": [1, 2, 3]})
 
@@ -26,10 +30,14 @@ def prepare(lake, namespace, **options):
     return catalog
 
 
-def as_alice(lake, *arguments):
+def alice_variables(lake):
     variables = {name: lake.cluster.environment[name] for name in ("OZONE_OM_ADDRESS", "OZONE_CA_FILE")}
     keys = {"AWS_ACCESS_KEY_ID": lake.alice.access_key, "AWS_SECRET_ACCESS_KEY": lake.alice.secret_key}
-    return attempt([program(), *arguments], variables | keys | {"HOME": str(lake.cluster.directory)})
+    return variables | keys | {"HOME": str(lake.cluster.directory)}
+
+
+def as_alice(lake, *arguments):
+    return attempt([program(), *arguments], alice_variables(lake))
 
 
 def restore(lake, table, snapshot, *options):
@@ -107,6 +115,38 @@ def test_another_table_loses_its_name_only_after_confirmation(lake):
     assert ids(catalog, "taken.t") == [1, 2, 3], restored
     undo(lake, restored)
     assert ids(catalog, "taken.t") == [3]
+
+
+def confirm_after(lake, table, snapshot, change):
+    """Restores a table at a terminal, and calls `change` while the command waits for the answer."""
+    keyboard, terminal = pty.openpty()
+    command = [program(), "iceberg", "restore", "lake", table, "--from", snapshot]
+    streams = {"stdin": terminal, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with open(keyboard, "wb", 0) as keys, subprocess.Popen(command, env=alice_variables(lake), **streams) as process:
+        os.close(terminal)
+        question = b""
+        while b"Type `yes`" not in question:
+            question += (read := process.stdout.read1())
+            assert read, question
+        try:
+            change()
+        finally:
+            keys.write(b"yes\n")
+        return process.communicate(timeout=TIMEOUT)[0].decode(), process.returncode
+
+
+def test_a_table_is_confirmed_as_a_whole(lake):
+    catalog = prepare(lake, "asked")
+    table = catalog.load_table("asked.t")
+    files = [task.file.file_path for task in table.scan().plan_files()]
+    table.delete("id > 1")
+    text, code = confirm_after(lake, "asked.t", "asked", lambda: table.append(ROWS.slice(2)))
+    assert code == 1 and "has changed since the dry run" in text, text
+    assert ids(catalog, "asked.t") == [1, 3]
+
+    # A file that is removed as an orphan during the question returns too.
+    text, code = confirm_after(lake, "asked.t", "asked", lambda: [table.io.delete(url) for url in files])
+    assert (code, ids(catalog, "asked.t")) == (0, [1, 2, 3]), text
 
 
 def test_a_dropped_view_returns(lake):

@@ -84,10 +84,18 @@ fn restore_is_planned_made_listed_and_undone() {
     assert!(failure(cluster, &cancel).1.contains("had already ended"));
 
     let status = ok(cluster, &format!("sh snapshot restores status /undone/data {} --wait", result["id"]));
-    run(with_path(cluster, "bash").args(["-c", status.lines().last().unwrap()]));
+    let undo = format!("sh snapshot restores undo /undone/data {}", result["id"]);
+    assert!(status.ends_with(&format!("  ozone {undo}\n")), "{status}");
+    let plan = json(cluster, &format!("{undo} --dry-run"));
+    assert_eq!([&plan["undone"], &plan["planned"]["total"]], [&result["id"], &result["done"]["total"]]);
+    assert_eq!(cat(cluster, "/undone/data/a"), "old a");
+    let text = run(with_path(cluster, "bash").args(["-c", status.lines().last().unwrap()]));
+    assert!(text.contains(&format!("/undone/data as before restore {}, as of ", result["id"])), "{text}");
     assert_eq!([cat(cluster, "/undone/data/a"), cat(cluster, "/undone/data/new")], ["bad", "new"]);
+    ok(cluster, &format!("sh snapshot delete /undone/data {}", result["undoSnapshot"].as_str().unwrap()));
+    assert_fails(cluster, &undo, 1, "its snapshot was deleted");
 
-    // The printed command must survive a name that a shell would otherwise split or expand.
+    // The printed command must work for a name that a shell would split or expand.
     let target = "/undone/data/it's $HOME\n*";
     let text = run(cluster.ozone(&words("sh snapshot restore /undone/data/dir --from good --to")).arg(target));
     assert_eq!(cat(cluster, &format!("{target}/b")), "old b");
@@ -148,6 +156,13 @@ fn time_from_a_listing_selects_that_snapshot_or_version() {
     assert_eq!((&result["snapshot"], cat(cluster, "/timed/versions/log-1").as_str()), (&Value::Null, "first"));
     run(with_path(cluster, "bash").args(["-c", result["undoCommand"].as_str().unwrap()]));
     assert_eq!(cat(cluster, "/timed/versions/log-1"), "second");
+
+    put(cluster, "/timed/versions/listed", "listed");
+    let in_tokyo = |arguments: &[&str]| run(cluster.ozone(arguments).env("TZ", "Asia/Tokyo"));
+    let line = in_tokyo(&["fs", "-ls", "/timed/versions/listed"]);
+    let listed = words(line.lines().last().unwrap())[5..7].join(" ");
+    let plan = in_tokyo(&["sh", "snapshot", "restore", "/timed/versions/listed", "--dry-run", "--as-of", &listed]);
+    assert!(plan.contains(&format!("as of {listed}.")) && plan.ends_with("nothing to change\n"), "{line}{plan}");
 }
 
 #[test]
@@ -162,6 +177,29 @@ fn terminal_is_asked_before_keys_are_replaced() {
     assert_eq!(on_terminal("dir", ""), (Some(0), false));
     assert_eq!((on_terminal("a", "no\n"), cat(cluster, "/asked/data/a").as_str()), ((Some(1), true), "bad"));
     assert_eq!((on_terminal("a", "yes\n"), cat(cluster, "/asked/data/a").as_str()), ((Some(0), true), "old a"));
+}
+
+#[test]
+fn keys_that_change_during_the_question_are_skipped() {
+    let cluster = &Cluster::shared();
+    damaged_bucket(cluster, "confirmed");
+    let mut command = with_path(cluster, "script");
+    command.args(["-qec", "ozone sh snapshot restore /confirmed/data --from good", "/dev/null"]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut stdout = BufReader::new(child.stdout.take().unwrap());
+    let mut question = Vec::new();
+    while !question.ends_with(b"to confirm:") {
+        assert_ne!(stdout.read_until(b':', &mut question).unwrap(), 0, "{}", String::from_utf8_lossy(&question));
+    }
+    put(cluster, "/confirmed/data/a", "newer");
+    put(cluster, "/confirmed/data/unlisted", "newer");
+    child.stdin.as_mut().unwrap().write_all(b"yes\n").unwrap();
+    let text = std::io::read_to_string(stdout).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(1), "{text}");
+    assert!(text.contains("skipped: replace ./a: ") && text.contains("skipped: delete ./unlisted: "), "{text}");
+    let contents = ["a", "unlisted", "dir/b"].map(|key| cat(cluster, &format!("/confirmed/data/{key}")));
+    assert_eq!(contents, ["newer", "newer", "old b"]);
+    assert_fails(cluster, "sh key info /confirmed/data/new", 3, "KEY_NOT_FOUND");
 }
 
 #[test]
@@ -281,15 +319,51 @@ fn recursive_delete_empties_no_bucket_that_it_cannot_delete() {
     assert_fails(cluster, "sh volume delete /guarded -r -y --as alice", 1, "only an admin can delete it");
     ok(cluster, "sh bucket delete /guarded/empty -r -y");
     ok(cluster, "sh snapshot schedule set /guarded/data --daily 1 --as alice");
-    assert_fails(cluster, "sh bucket delete /guarded/data -r -y", 1, "schedule remove /guarded/data");
+    assert_fails(cluster, "sh bucket delete /guarded/data -r -y --as alice", 1, "schedule remove /guarded/data");
+    assert_fails(cluster, "sh volume delete /guarded -r -y --as alice", 1, "nothing was deleted");
+    eventually("a snapshot is taken", || json(cluster, "sh snapshot list /guarded/data").get(0).cloned());
+    ok(cluster, "sh snapshot create /guarded/data manual");
+    assert_fails(cluster, "sh bucket delete /guarded/data -r -y", 1, "has snapshot `manual`");
     assert_fails(cluster, "sh volume delete /guarded -r -y", 1, "nothing was deleted");
     assert_eq!(cat(cluster, "/guarded/data/a"), "kept");
 
-    ok(cluster, "sh snapshot schedule remove /guarded/data");
-    for snapshot in json(cluster, "sh snapshot list /guarded/data").as_array().unwrap() {
-        ok(cluster, &format!("sh snapshot delete /guarded/data {}", snapshot["name"].as_str().unwrap()));
-    }
+    ok(cluster, "sh snapshot delete /guarded/data manual");
     ok(cluster, "sh volume delete /guarded -r -y");
+}
+
+#[test]
+fn admin_exempts_or_deletes_one_bucket_under_a_default() {
+    let cluster = &Cluster::shared();
+    let schedule = |rest: &str| format!("sh snapshot schedule {rest}");
+    let snapshots = |bucket: &str| json(cluster, &format!("sh snapshot list /exempt/{bucket}"));
+    ok(cluster, "sh volume create /exempt --user alice");
+    assert_fails(cluster, &schedule("remove /exempt"), 1, "has no default");
+    for (bucket, layout) in [("cache", "OBS"), ("flat", "OBS"), ("tree", "FSO")] {
+        ok(cluster, &format!("sh bucket create /exempt/{bucket} --user alice --layout {layout}"));
+        put(cluster, &format!("/exempt/{bucket}/dir/a"), "a");
+    }
+    assert_fails(cluster, &schedule("remove /exempt/cache"), 1, "has no snapshot schedule");
+    ok(cluster, &schedule("set /exempt --every 1s --keep 900"));
+    let taken = ["cache", "flat", "tree"].map(|it| eventually("a snapshot is taken", || snapshots(it).get(0).cloned()));
+
+    assert_fails(cluster, &schedule("remove /exempt/cache"), 1, "schedule exempt /exempt/cache");
+    assert_fails(cluster, &schedule("exempt /exempt/cache --as alice"), 1, "only an admin");
+    assert_fails(cluster, &schedule("exempt /exempt"), 2, "BUCKET");
+    assert_fails(cluster, &schedule("exempt /exempt/cache"), 2, "deletes the scheduled snapshots of /exempt/cache (1)");
+    assert!(ok(cluster, &schedule("exempt /exempt/cache --yes")).contains("is exempt"));
+    let shown = json(cluster, &schedule("show /exempt/cache"));
+    assert_eq!([&shown["exempt"], &shown["own"], &shown["effective"]], [&json!(true), &Value::Null, &Value::Null]);
+    eventually("the snapshots are deleted", || (snapshots("cache") == json!([])).then_some(()));
+    ok(cluster, "sh bucket delete /exempt/cache -r -y --as alice");
+
+    put(cluster, "/exempt/tree/dir/a", "b");
+    ok(cluster, &format!("sh snapshot restore /exempt/tree --from {}", taken[2]["name"].as_str().unwrap()));
+    for bucket in ["flat", "tree"] {
+        assert_fails(cluster, &format!("sh bucket delete /exempt/{bucket} -r -y --as alice"), 1, "only an admin");
+        assert_eq!(cat(cluster, &format!("/exempt/{bucket}/dir/a")), "a");
+        ok(cluster, &format!("sh bucket delete /exempt/{bucket} -r -y"));
+    }
+    ok(cluster, "sh volume delete /exempt");
 }
 
 #[test]
@@ -306,6 +380,13 @@ fn schedules_are_declared_and_exported() {
     assert_eq!(apply(declared, ""), "nothing to change\n");
     let export = ok(cluster, "apply --export --secrets");
     assert!(export.contains("[volumes.shop.snapshots]\ndaily = 7\n"), "{export}");
+    assert_eq!(apply(&export, ""), "nothing to change\n");
+
+    let exemption = "buckets.'/shop/cache'.snapshots = 'exempt'";
+    assert!(apply(exemption, "").contains("snapshots none -> exempt"));
+    assert_eq!(json(cluster, "sh snapshot schedule show /shop/cache")["effective"], Value::Null);
+    let export = ok(cluster, "apply --export --secrets");
+    assert!(export.contains("snapshots = \"exempt\"\n"), "{export}");
     assert_eq!(apply(&export, ""), "nothing to change\n");
 
     let removal = "buckets.'/shop/sales'.snapshots = {}";

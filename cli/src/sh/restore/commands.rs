@@ -44,17 +44,7 @@ impl Bucket {
 
     /// Returns the command that undoes a restore, unless its snapshot was deleted.
     pub fn undo(&self, info: &om::RestoreStatus) -> Option<String> {
-        let snapshot = Some(&info.undo_snapshot).filter(|name| !name.is_empty())?;
-        let whole = [om::RestorePath::default()];
-        let paths = if info.paths.is_empty() { &whole[..] } else { &info.paths };
-        // ORDER: the last path is undone first, because it may refer to the others, as a table's pointer does.
-        let commands = paths.chunk_by(|one, next| one.is_prefix == next.is_prefix).rev().map(|paths| {
-            let targets: Vec<_> = paths.iter().rev().map(|path| quote(&self.join(path.target()))).collect();
-            let prefix = if paths.iter().any(|path| path.is_prefix) { " --prefix" } else { "" };
-            let snapshot = quote(snapshot.as_bytes());
-            format!("ozone sh snapshot restore {} --from {snapshot}{prefix}{}", targets.join(" "), self.options)
-        });
-        Some(commands.collect::<Vec<_>>().join(" && "))
+        (!info.undo_snapshot.is_empty()).then(|| self.restores("undo", &info.id.to_string()))
     }
 }
 
@@ -112,25 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn undo_restores_the_targets_in_reverse_with_the_same_connection() {
+    fn commands_use_the_same_connection() {
         let words = ["ozone", "sh", "--om", "h:1", "snapshot", "restore", "--from", "x", "--as=a b", "--json"];
         let options = connection_options(words.map(OsString::from));
         assert_eq!(options, " --om=h:1 --as='a b'");
         let bucket = Bucket { address: om::BucketAddress::default(), text: "/v/b".into(), options: " --om=h:1".into() };
-        let path = |path: &'static str, to: &'static str, is_prefix| om::RestorePath {
-            path: path.into(),
-            to: to.into(),
-            is_prefix,
-            keep_new: true,
-            overwrite: false,
-        };
-        let undo = |paths| bucket.undo(&om::RestoreStatus { paths, undo_snapshot: "u".into(), ..Default::default() });
-        assert_eq!(undo(vec![]).unwrap(), "ozone sh snapshot restore /v/b --from u --om=h:1");
-        assert_eq!(
-            undo(vec![path("log", "", true), path("a/", "c d/", false), path("k", "", false)]).unwrap(),
-            "ozone sh snapshot restore /v/b/k '/v/b/c d/' --from u --om=h:1 && \
-             ozone sh snapshot restore /v/b/log --from u --prefix --om=h:1"
-        );
+        let restore = om::RestoreStatus { id: 7, undo_snapshot: "u".into(), ..Default::default() };
+        assert_eq!(bucket.undo(&restore).unwrap(), "ozone sh snapshot restores undo /v/b 7 --om=h:1");
         assert_eq!(bucket.undo(&om::RestoreStatus::default()), None);
         assert_eq!(bucket.restores("status", "7 --wait"), "ozone sh snapshot restores status /v/b 7 --wait --om=h:1");
     }

@@ -1,6 +1,6 @@
 //! Plans a restore, starts it, and follows it to its end.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -26,11 +26,34 @@ const POLL_INTERVALS: Doubling = Doubling::from_ms(25, 1000);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// LIMIT: how long a command waits for an OM that has stopped responding during a restore.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+/// LIMIT: the skipped changes that a question names.
+const SKIPPED_SHOWN_MAX: usize = 20;
+
+/// The result of a dry run.
+#[derive(Default)]
+pub struct Plan {
+    /// The last page, which has the sums.
+    last: om::RestorePlan,
+    /// The number of changes that the restore would skip.
+    skipped: u64,
+    /// One line for each of the first of these changes.
+    skipped_lines: Vec<String>,
+}
+
+impl Plan {
+    /// Fails if the restore would skip a change, and names the first.
+    pub fn require_complete(&self) -> Result<()> {
+        let Some(first) = self.skipped_lines.first() else { return Ok(()) };
+        bail!("the restore would be incomplete; changes skipped: {}, such as `{first}`", self.skipped)
+    }
+}
 
 /// A restore that has not started yet.
 pub struct Job {
     bucket: Bucket,
     source: Source,
+    /// The description of the paths.
+    subject: String,
     request: om::StartRestore,
     output: Output,
 }
@@ -39,12 +62,32 @@ impl Job {
     /// Returns a usage error if `bucket` is not the address of a bucket.
     pub fn new(bucket: &Address, source: Source, paths: Vec<om::RestorePath>, output: Output) -> Result<Self> {
         let bucket = Bucket::new(bucket)?;
-        let (snapshot, as_of_ms) = match &source {
-            Source::Snapshot(name) => (name.clone(), 0),
-            Source::AsOf(time) => (String::new(), time.last_ms()),
-        };
-        let request = om::StartRestore { bucket: bucket.address(), snapshot, as_of_ms, paths };
-        Ok(Self { bucket, source, request, output })
+        let subject = output::subject(&bucket, &paths);
+        let mut request = om::StartRestore { bucket: bucket.address(), paths, ..Default::default() };
+        match &source {
+            Source::Snapshot(name) => request.snapshot.clone_from(name),
+            Source::AsOf(time) => request.as_of_ms = time.last_ms(),
+            Source::Undo(id) => request.undo = *id,
+        }
+        Ok(Self { bucket, source, subject, request, output })
+    }
+
+    /// Returns the restore that undoes the one with `id`.
+    ///
+    /// # Errors
+    /// Fails if the bucket has no such restore, or if it cannot be undone.
+    pub async fn undo(connection: &Connection, bucket: &Address, id: u64, output: Output) -> Result<Self> {
+        let job = Self::new(bucket, Source::Undo(id), Vec::new(), output)?;
+        let failure = || format!("failed to undo restore {id}");
+        let get = om::GetRestore { bucket: job.bucket.address(), id, ..Default::default() };
+        let undone = connection.client.get_restore(&connection.context(), get).await.with_context(failure)?;
+        if let Some(reason) = undone.obstacle_to_undo() {
+            bail!("{}: {reason}", failure());
+        }
+        let request = connection.client.undo_request(&connection.context(), bucket.require_bucket()?, &undone).await;
+        let target = |path: om::RestorePath| om::RestorePath { path: path.target().clone(), ..path };
+        let subject = output::subject(&job.bucket, &undone.paths.into_iter().map(target).collect::<Vec<_>>());
+        Ok(Self { subject, request: request.with_context(failure)?, ..job })
     }
 
     /// Makes the restore use `snapshot`, which an earlier plan has selected for its time.
@@ -52,9 +95,14 @@ impl Job {
         Self { request: om::StartRestore { snapshot, as_of_ms: 0, ..self.request }, ..self }
     }
 
+    /// Makes the restore use the source of `plan`, and skip the paths that have changed since.
+    pub fn limited_to(self, plan: Plan) -> Self {
+        Self { request: om::StartRestore { confirmation: plan.last.confirmation, ..self.request }, ..self }
+    }
+
     /// Returns the context of an error, which repeats the time as it was understood.
     fn failure(&self) -> String {
-        format!("failed to restore {} {}", output::subject(&self.bucket, &self.request.paths), self.source)
+        format!("failed to restore {} {}", self.subject, self.source)
     }
 
     async fn page(&self, connection: &Connection, cursor: Bytes, limit: u32) -> ozone_common::Result<om::RestorePlan> {
@@ -70,82 +118,84 @@ impl Job {
         Ok(self.page(connection, Bytes::new(), 1).await?.source.unwrap_or_default())
     }
 
-    /// Passes each page of the plan to `on_page`, and returns the last one.
+    /// Passes each page of the plan to `on_page`.
     async fn plan(
         &self,
         connection: &Connection,
         mut on_page: impl FnMut(&om::RestorePlan) -> io::Result<()>,
-    ) -> Result<om::RestorePlan> {
-        let mut cursor = Bytes::new();
+    ) -> Result<Plan> {
+        let mut plan = Plan::default();
         loop {
-            let page = self.page(connection, cursor, LIST_LIMIT_MAX).await.with_context(|| self.failure())?;
-            on_page(&page)?;
-            if page.next.is_empty() {
-                return Ok(page);
+            plan.last = self.page(connection, plan.last.next, LIST_LIMIT_MAX).await.with_context(|| self.failure())?;
+            on_page(&plan.last)?;
+            for change in plan.last.changes.iter().filter(|change| !change.cause.is_empty()) {
+                plan.skipped += 1;
+                if plan.skipped_lines.len() < SKIPPED_SHOWN_MAX {
+                    plan.skipped_lines.push(output::change_line(change));
+                }
             }
-            cursor = page.next;
+            if plan.last.next.is_empty() {
+                return Ok(plan);
+            }
         }
+    }
+
+    fn describe(&self, page: &om::RestorePlan) -> String {
+        format!("{} {}", self.subject, output::source(&page.source.clone().unwrap_or_default(), Some(&self.source)))
     }
 
     /// Prints the changes that the restore would make.
     ///
     /// # Errors
-    /// Returns the OM's errors, and fails after the list if the restore would be refused.
+    /// Returns the OM's errors, and fails after the list if the restore would be refused or incomplete.
     pub async fn dry_run(&self, connection: &Connection) -> Result<()> {
-        let subject = output::subject(&self.bucket, &self.request.paths);
         let mut changes = Changes::new(self.output, "changes");
         let mut is_first = true;
         let print = |page: &om::RestorePlan| {
             if std::mem::take(&mut is_first) {
-                let source = output::source(&page.source.clone().unwrap_or_default(), Some(&self.source));
-                self.output.line(format_args!("dry run: {subject} {source}"))?;
+                self.output.line(format_args!("dry run: {}", self.describe(page)))?;
             }
             changes.print(&page.changes)
         };
-        let last = self.plan(connection, print).await?;
-        let counts = last.counts.unwrap_or_default();
-        changes.end(&PlanJson::new(&last, &self.source), || match counts.total() {
-            0 => "nothing to change".to_owned(),
-            _ => format!("would be {}", output::counts(counts)),
+        let Plan { last, skipped, .. } = self.plan(connection, print).await?;
+        changes.end(&PlanJson::new(&last, skipped, &self.source), || {
+            output::planned(&last, skipped)
+                .map_or_else(|| "nothing to change".to_owned(), |it| format!("would be {it}"))
         })?;
         ensure!(last.refusal.is_empty(), "the restore would be refused: {}", last.refusal);
+        ensure!(skipped == 0, "the restore would be incomplete; changes skipped: {skipped}");
         Ok(())
     }
 
-    /// Returns the plan's last page, which has the sums.
+    /// Makes a dry run that prints no changes.
     ///
     /// # Errors
     /// Returns the OM's errors, and fails if the restore would be refused.
-    pub async fn check(&self, connection: &Connection) -> Result<om::RestorePlan> {
+    pub async fn check(&self, connection: &Connection) -> Result<Plan> {
         let bar = Progress::operations("counting the changes".to_owned(), None);
         let show = |page: &om::RestorePlan| {
             bar.set(page.counts.unwrap_or_default().total());
             Ok(())
         };
-        let last = self.plan(connection, show).await?;
-        ensure!(last.refusal.is_empty(), "{}: {}", self.failure(), last.refusal);
-        Ok(last)
+        let plan = self.plan(connection, show).await?;
+        ensure!(plan.last.refusal.is_empty(), "{}: {}", self.failure(), plan.last.refusal);
+        Ok(plan)
     }
 
-    /// On a terminal, asks the user to confirm a restore that deletes or replaces keys, or that has another `effect`.
-    /// A script is not asked, because a restore can be undone.
+    /// Asks the user to confirm a plan that deletes, replaces or skips keys, or that has another `effect`.
     ///
     /// # Errors
-    /// Fails like [`Self::check`], or if the user declines.
-    pub async fn confirm(&self, connection: &Connection, effect: Option<&str>) -> Result<()> {
-        if !io::stdin().is_terminal() {
+    /// Fails if the user declines, or has no terminal.
+    pub async fn confirm(&self, plan: &Plan, effect: Option<&str>) -> Result<()> {
+        let counts = plan.last.counts.unwrap_or_default();
+        if counts.deleted == 0 && counts.replaced == 0 && plan.skipped == 0 && effect.is_none() {
             return Ok(());
         }
-        let plan = self.check(connection).await?;
-        let counts = plan.counts.unwrap_or_default();
-        if counts.deleted == 0 && counts.replaced == 0 && effect.is_none() {
-            return Ok(());
-        }
-        let subject = output::subject(&self.bucket, &self.request.paths);
-        let source = output::source(&plan.source.unwrap_or_default(), Some(&self.source));
-        let effect = effect.map(|effect| format!("{}.\n", render::name(effect.as_bytes()))).unwrap_or_default();
-        let counts = output::counts(counts);
-        confirm_async(format!("Restore {subject} {source}.\n{effect}To be {counts}.\nYou can undo it for 7 days")).await
+        let mut lines = vec![format!("Restore {}.", self.describe(&plan.last))];
+        lines.extend(effect.map(|effect| format!("{}.", render::name(effect.as_bytes()))));
+        lines.extend_from_slice(&plan.skipped_lines);
+        lines.extend(output::planned(&plan.last, plan.skipped).map(|counts| format!("To be {counts}.")));
+        confirm_async(format!("{}\nYou can undo it for 7 days", lines.join("\n"))).await
     }
 
     /// Starts the restore and, if `waits`, follows it to its end.

@@ -1,8 +1,10 @@
-//! `ozone sh snapshot restore` and `restores`: start, list, follow and cancel the restores that the OM runs.
+//! `ozone sh snapshot restore` and `restores`: start, list, follow, cancel and undo the restores that the OM runs.
 
 mod commands;
 mod job;
 mod output;
+
+use std::io::{self, IsTerminal};
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
@@ -29,9 +31,9 @@ pub struct SourceArgs {
     from: Option<String>,
     /// Restore the state at this time, such as "2027-01-03 14:30", "yesterday 14:00 UTC" or "2 hours ago"
     ///
-    /// Selects the latest snapshot that is not newer or, in a versioned bucket, the versions that were current. A time
-    /// is local unless it has UTC, an offset or a zone such as Europe/Berlin. A day alone means its start, and
-    /// `yesterday` alone means this time yesterday.
+    /// Selects the versions that were current or, if the bucket has no history of that time, the latest snapshot that
+    /// is not newer. A time is local unless it has UTC, an offset or a zone such as Europe/Berlin. A day alone means
+    /// its start, and `yesterday` alone means this time yesterday.
     #[arg(long, value_name = "TIME")]
     as_of: Option<String>,
 }
@@ -66,7 +68,14 @@ pub struct RestoreArgs {
     /// Restore all keys whose names start with the path, in a bucket without directories
     #[arg(long)]
     prefix: bool,
-    /// Print the changes without making them, and fail if the restore would be refused
+    #[command(flatten)]
+    start: StartArgs,
+}
+
+// The options that a restore and an undo share.
+#[derive(Args, Debug)]
+pub struct StartArgs {
+    /// Print the changes without making them, and fail if the restore would be refused or incomplete
     #[arg(long)]
     dry_run: bool,
     /// Return once the restore has started
@@ -75,6 +84,21 @@ pub struct RestoreArgs {
     /// Do not ask for confirmation; without a terminal, the command never asks
     #[arg(short, long)]
     yes: bool,
+}
+
+impl StartArgs {
+    async fn run(&self, connection: &Connection, mut job: Job) -> Result<()> {
+        if self.dry_run {
+            return job.dry_run(connection).await;
+        }
+        // A script is not asked, because a restore can be undone.
+        if !self.yes && io::stdin().is_terminal() {
+            let plan = job.check(connection).await?;
+            job.confirm(&plan, None).await?;
+            job = job.limited_to(plan);
+        }
+        job.run(connection, !self.no_wait).await
+    }
 }
 
 /// Splits an address into its bucket and its path, which is empty for the whole bucket.
@@ -93,15 +117,7 @@ impl RestoreArgs {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let (bucket, paths) = self.paths()?;
         let job = Job::new(&bucket, self.source.parse()?, paths, output)?;
-        with_om(cluster, &bucket, async |connection| {
-            if self.dry_run {
-                return job.dry_run(&connection).await;
-            }
-            if !self.yes {
-                job.confirm(&connection, None).await?;
-            }
-            job.run(&connection, !self.no_wait).await
-        })
+        with_om(cluster, &bucket, async |connection| self.start.run(&connection, job).await)
     }
 
     /// Returns the bucket and the paths in it.
@@ -155,6 +171,18 @@ pub enum Restores {
         #[arg(long)]
         wait: bool,
     },
+    /// Undo a restore, by returning its paths to their state before it
+    ///
+    /// This also reverts what clients have changed in these paths since. An undo is a restore, and can be undone too.
+    Undo {
+        /// Address of the bucket, as /VOLUME/BUCKET
+        #[arg(value_parser = address::parser())]
+        bucket: Address,
+        /// ID of the restore
+        id: u64,
+        #[command(flatten)]
+        start: StartArgs,
+    },
     /// Stop a restore, and keep the changes that it has made
     Cancel {
         /// Address of the bucket, as /VOLUME/BUCKET
@@ -170,6 +198,7 @@ impl Restores {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let (Self::List { bucket: address }
         | Self::Status { bucket: address, .. }
+        | Self::Undo { bucket: address, .. }
         | Self::Cancel { bucket: address, .. }) = &self;
         let bucket = &Bucket::new(address)?;
         with_om(cluster, address, async |connection| match self {
@@ -182,6 +211,9 @@ impl Restores {
                     true => job::finish(&connection, output, bucket, info, None).await,
                     false => job::report(&connection, output, bucket, &info, None).await,
                 }
+            }
+            Self::Undo { id, ref start, .. } => {
+                start.run(&connection, Job::undo(&connection, address, id, output).await?).await
             }
             Self::Cancel { id, .. } => {
                 let request = om::CancelRestore { bucket: bucket.address(), id };

@@ -16,12 +16,14 @@ use crate::render::{self, Column, JsonList, Output};
 pub enum Source {
     Snapshot(String),
     AsOf(PastTime),
+    /// The state before the restore with this ID.
+    Undo(u64),
 }
 
 impl Source {
     fn time(&self) -> Option<&PastTime> {
         match self {
-            Self::Snapshot(_) => None,
+            Self::Snapshot(_) | Self::Undo(_) => None,
             Self::AsOf(time) => Some(time),
         }
     }
@@ -32,6 +34,7 @@ impl fmt::Display for Source {
         match self {
             Self::Snapshot(name) => write!(f, "from snapshot {}", render::name(name.as_bytes())),
             Self::AsOf(time) => write!(f, "as of {time}"),
+            Self::Undo(id) => write!(f, "as before restore {id}"),
         }
     }
 }
@@ -49,19 +52,22 @@ fn describe_paths(paths: &[om::RestorePath], name: impl Fn(&[u8]) -> String) -> 
     if paths.is_empty() { name(b"") } else { paths.iter().map(describe).collect::<Vec<_>>().join(", ") }
 }
 
-/// Describes the source that the OM has selected, after the time that the user has typed.
+/// Describes the moment that the OM has selected, in the zone of the time that the user has typed.
 pub fn source(selected: &om::RestoreSource, requested: Option<&Source>) -> String {
     let typed = requested.and_then(Source::time);
-    let time = |ms| typed.map_or_else(|| past_time::local(ms), |typed| typed.in_same_zone(ms));
-    let versions = Some(selected.versions_as_of_ms).filter(|ms| *ms != 0);
-    let as_of = typed.map(ToString::to_string).or(versions.map(time));
-    let as_of = as_of.map(|time| format!("as of {time}, ")).unwrap_or_default();
-    let name = render::name(selected.snapshot.as_bytes());
-    let snapshot = format!("snapshot {name} of {}", time(selected.snapshot_created_ms));
-    match (versions, name.is_empty()) {
-        (_, true) => format!("{as_of}from the keys' versions"),
-        (Some(_), false) => format!("{as_of}from the keys' versions and {snapshot}"),
-        (None, false) => format!("{as_of}from {snapshot}"),
+    let ms = selected.moment_ms();
+    let moment = typed.map_or_else(|| past_time::exact_local(ms), |typed| typed.exact_in_same_zone(ms));
+    if selected.versions_as_of_ms != 0 {
+        return format!("as of {moment}, from the keys' versions");
+    }
+    if selected.undone != 0 {
+        return format!("{}, as of {moment}", Source::Undo(selected.undone));
+    }
+    let snapshot = format!("from snapshot {} of {moment}", render::name(selected.snapshot.as_bytes()));
+    let snapshot = typed.map_or_else(|| snapshot.clone(), |typed| format!("{snapshot}, the latest up to {typed}"));
+    match selected.history_gap.as_bytes() {
+        [] => snapshot,
+        gap => format!("{snapshot}; the bucket's versions do not reach that time: {}", render::name(gap)),
     }
 }
 
@@ -84,6 +90,13 @@ pub fn counts(counts: om::RestoreCounts) -> String {
     let kinds = kinds.iter().filter(|(_, count)| *count != 0).map(|(kind, count)| format!("{kind}: {count}"));
     let size = if bytes == 0 { String::new() } else { format!(" ({} of data)", render::bytes(bytes)) };
     if counts.total() == 0 { "nothing changed".to_owned() } else { kinds.collect::<Vec<_>>().join(", ") + &size }
+}
+
+/// Lists the changes of a whole plan and the number of skipped ones, unless it has neither.
+pub fn planned(last: &om::RestorePlan, skipped: u64) -> Option<String> {
+    let made = last.counts.filter(|counts| counts.total() != 0).map(counts);
+    let skipped = (skipped != 0).then(|| format!("skipped: {skipped}"));
+    made.into_iter().chain(skipped).reduce(|made, skipped| format!("{made}; {skipped}"))
 }
 
 fn state(info: &om::RestoreStatus) -> &'static str {
@@ -134,9 +147,10 @@ pub fn table(restores: &[om::RestoreStatus]) -> String {
             state(info).to_owned(),
             render::time(info.started_ms),
             render::name(info.user.as_bytes()),
-            match source.versions_as_of_ms {
-                0 => render::name(source.snapshot.as_bytes()),
-                ms => render::time(ms),
+            match (source.undone, source.versions_as_of_ms) {
+                (0, 0) => render::name(source.snapshot.as_bytes()),
+                (0, ms) => render::time(ms),
+                (id, _) => format!("undo of {id}"),
             },
             format!("{done}/{planned}"),
             describe_paths(&info.paths, |path| format!("./{}", render::name(path))),
@@ -149,7 +163,8 @@ fn action(change: &om::RestoreChange) -> &'static str {
     change.action().as_str_name().trim_start_matches("RESTORE_ACTION_")
 }
 
-fn change_line(change: &om::RestoreChange) -> String {
+/// Describes a change in one line, with the cause if it is skipped.
+pub fn change_line(change: &om::RestoreChange) -> String {
     let verb = action(change).to_ascii_lowercase();
     let path = match change.action() {
         RestoreAction::Rename => format!("./{} -> ./{}", render::name(&change.from), render::name(&change.path)),
@@ -253,18 +268,27 @@ struct SourceJson<'a> {
     /// The time of `--as-of`, as it was understood.
     #[serde(skip_serializing_if = "Option::is_none")]
     as_of: Option<String>,
+    /// The time whose state is restored.
+    moment: Option<String>,
     snapshot: Option<&'a str>,
     snapshot_time: Option<String>,
     versions_as_of: Option<String>,
+    /// Why a versioned bucket is restored from a snapshot, and not from its versions.
+    history_gap: Option<&'a str>,
+    /// The ID of the restore that this one undoes.
+    undone: Option<u64>,
 }
 
 impl<'a> SourceJson<'a> {
     fn new(selected: Option<&'a om::RestoreSource>, requested: Option<&Source>) -> Self {
         Self {
             as_of: requested.and_then(Source::time).map(ToString::to_string),
+            moment: selected.and_then(|it| render::optional_time(it.moment_ms())),
             snapshot: selected.and_then(|it| if_set(&it.snapshot)),
             snapshot_time: selected.and_then(|it| render::optional_time(it.snapshot_created_ms)),
             versions_as_of: selected.and_then(|it| render::optional_time(it.versions_as_of_ms)),
+            history_gap: selected.and_then(|it| if_set(&it.history_gap)),
+            undone: selected.map(|it| it.undone).filter(|id| *id != 0),
         }
     }
 }
@@ -277,13 +301,15 @@ pub struct PlanJson<'a> {
     #[serde(flatten)]
     source: SourceJson<'a>,
     planned: CountsJson,
+    /// The number of changes that have a `cause`.
+    skipped_count: u64,
     refusal: Option<&'a str>,
 }
 
 impl<'a> PlanJson<'a> {
-    pub fn new(last: &'a om::RestorePlan, requested: &Source) -> Self {
+    pub fn new(last: &'a om::RestorePlan, skipped_count: u64, requested: &Source) -> Self {
         let source = SourceJson::new(last.source.as_ref(), Some(requested));
-        Self { dry_run: true, source, planned: last.counts.into(), refusal: if_set(&last.refusal) }
+        Self { dry_run: true, source, planned: last.counts.into(), skipped_count, refusal: if_set(&last.refusal) }
     }
 }
 
@@ -376,16 +402,24 @@ mod tests {
     }
 
     #[test]
-    fn source_is_shown_in_the_zone_of_the_typed_time() {
+    fn source_names_the_restored_moment_in_the_zone_of_the_typed_time() {
         let typed = Source::AsOf(PastTime::parse("2020-01-01 10:00 +02:00").unwrap());
-        let describe = |snapshot: &str, versions_as_of_ms| {
-            let snapshot_created_ms = 1_577_836_800_000;
-            source(
-                &om::RestoreSource { snapshot: snapshot.into(), snapshot_created_ms, versions_as_of_ms },
-                Some(&typed),
-            )
-        };
-        assert_eq!(describe("s", 0), "as of 2020-01-01 10:00:00 +02:00, from snapshot s of 2020-01-01 02:00:00 +02:00");
-        assert_eq!(describe("", 1), "as of 2020-01-01 10:00:00 +02:00, from the keys' versions");
+        let describe = |selected| source(&selected, Some(&typed));
+        let snapshot =
+            om::RestoreSource { snapshot: "s".into(), snapshot_created_ms: 1_577_836_800_000, ..Default::default() };
+        let text = "from snapshot s of 2020-01-01 02:00:00.000 +02:00, the latest up to 2020-01-01 10:00:00 +02:00";
+        assert_eq!(describe(snapshot.clone()), text);
+        assert_eq!(
+            describe(om::RestoreSource { history_gap: "why".into(), ..snapshot.clone() }),
+            format!("{text}; the bucket's versions do not reach that time: why")
+        );
+        assert_eq!(
+            describe(om::RestoreSource { versions_as_of_ms: 1_577_865_600_250, ..Default::default() }),
+            "as of 2020-01-01 10:00:00.250 +02:00, from the keys' versions"
+        );
+        assert_eq!(
+            describe(om::RestoreSource { undone: 7, ..snapshot }),
+            "as before restore 7, as of 2020-01-01 02:00:00.000 +02:00"
+        );
     }
 }
