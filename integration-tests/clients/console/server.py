@@ -128,6 +128,12 @@ def snapshots_and_restores_are_paged() -> None:
         call("POST", f"{bucket}/restores", admin, invalid, expect=400)
     call("POST", f"{bucket}/restores/dry-run?after=AAAA", admin, {"snapshot": "b"}, expect=400)
     call("GET", f"{bucket}/restores?after=wrong", admin, expect=400)
+    assert (undone["source"]["undone"], emptied["source"]["undone"]) == (emptied["id"], None)
+    for wrong in ["not base64!", "AAAA"]:
+        call("POST", f"{bucket}/restores", admin, {"snapshot": "b", "confirmation": wrong}, expect=400)
+    assert call("GET", f"{bucket}/objects?prefix=.snapshot/b/", admin, expect=200).json()["items"] == []
+    missing = call("GET", f"{bucket}/objects?prefix=.snapshot/x/", admin, expect=404)
+    assert missing.json()["code"] == "SNAPSHOT_NOT_FOUND"
 
 
 def failed_logins_are_limited() -> None:

@@ -129,7 +129,8 @@ impl ObjectEntry {
 
 /// List objects and folders
 ///
-/// In each page, the folders come first. The prefix `.snapshot/NAME/` lists the contents of a snapshot.
+/// In each page, the folders come first. The prefix `.snapshot/NAME/` lists the contents of a snapshot, and
+/// fails if there is no such snapshot.
 #[utoipa::path(
     get, path = "/volumes/{volume}/buckets/{bucket}/objects", tag = "Objects", params(BucketPath, ListQuery, Paging),
     responses((status = 200, description = "The entries, ordered by key.", body = Page<ObjectEntry>)),
@@ -144,8 +145,11 @@ async fn list_objects(
     let with_versions = query.versions == Some(true);
     let prefix = query.prefix.unwrap_or_default();
     let is_recursive = query.recursive == Some(true);
-    let selection = Selection { prefix, is_recursive, with_versions };
+    let selection = Selection { prefix: prefix.clone(), is_recursive, with_versions };
     let Listing { objects, folders, next } = selection.list(&state, &caller, &path, paging).await?;
+    if objects.is_empty() && folders.is_empty() {
+        super::snapshots::check_exists(&state, &caller, &path, &prefix).await?;
+    }
     let objects = objects.into_iter().filter_map(|version| {
         let info = version.info?;
         Some(ObjectEntry {

@@ -77,7 +77,7 @@ struct RestoreRequest {
     /// `NAME` is looked up in the directories above the paths, innermost first, and then in the bucket.
     #[schema(example = "before-cleanup", min_length = 1)]
     snapshot: Option<String>,
-    /// Restore the latest snapshot that is not newer. A versioned bucket gets the versions that were current then.
+    /// Restore the versions that were current then or, without a history of that time, the latest snapshot up to it.
     as_of: Option<Time>,
     /// The ID of a restore to undo. Its targets return to their state before it. This excludes `paths`.
     undo: Option<String>,
@@ -85,60 +85,67 @@ struct RestoreRequest {
     #[serde(default)]
     #[schema(max_items = 100)]
     paths: Vec<RestorePath>,
+    /// The `confirmation` of a dry run of this request. The restore then has that dry run's source, and skips each path
+    /// that has changed since.
+    confirmation: Option<String>,
 }
 
 impl RestoreRequest {
     async fn resolve(self, state: &State, caller: &Caller, path: &BucketPath) -> Result<om::StartRestore, ApiError> {
+        let confirmation = decode_cursor(&self.confirmation.unwrap_or_default());
+        let confirmation = confirmation.map_err(|_| ApiError::bad_request("`confirmation` is not from a dry run"))?;
         let paths = self.paths.into_iter().map(Into::into).collect();
         let request = om::StartRestore { bucket: Some(path.address()), paths, ..Default::default() };
-        match (self.snapshot, self.as_of, self.undo) {
-            (Some(snapshot), None, None) => Ok(om::StartRestore { snapshot, ..request }),
+        let request = match (self.snapshot, self.as_of, self.undo) {
+            (Some(snapshot), None, None) => om::StartRestore { snapshot, ..request },
             // To the OM, 0 means that no time is given.
-            (None, Some(Time(ms)), None) => Ok(om::StartRestore { as_of_ms: ms.max(1), ..request }),
-            (None, None, Some(id)) if request.paths.is_empty() => {
-                let get = om::GetRestore { bucket: Some(path.address()), id: parse_id(&id)?, ..Default::default() };
-                undo(state.client.get_restore(&caller.context(), get).await?, request)
+            (None, Some(Time(ms)), None) => om::StartRestore { as_of_ms: ms.max(1), ..request },
+            (None, None, Some(id)) if request.paths.is_empty() => undo(state, caller, path, parse_id(&id)?).await?,
+            _ => {
+                let text = "give one of `snapshot`, `asOf` and `undo`, and no `paths` with `undo`";
+                return Err(ApiError::bad_request(text));
             }
-            _ => Err(ApiError::bad_request("give one of `snapshot`, `asOf` and `undo`, and no `paths` with `undo`")),
-        }
+        };
+        Ok(om::StartRestore { confirmation: confirmation.into(), ..request })
     }
 }
 
-/// Completes `request` so that it undoes `restore`.
-fn undo(restore: om::RestoreStatus, request: om::StartRestore) -> Result<om::StartRestore, ApiError> {
-    let reason = if restore.is_active() {
-        "it has not ended; wait for it, or cancel it"
-    } else if restore.undo_snapshot.is_empty() {
-        "it has changed nothing, or its snapshot was deleted"
-    } else {
-        let target = |path: &om::RestorePath| om::RestorePath {
-            path: path.target().clone(),
-            is_prefix: path.is_prefix,
-            ..Default::default()
-        };
-        let paths = restore.paths.iter().map(target).collect();
-        return Ok(om::StartRestore { snapshot: format!("/{}", restore.undo_snapshot), paths, ..request });
-    };
-    Err(ApiError::new(StatusCode::CONFLICT, "CANNOT_UNDO", format!("cannot undo restore {}: {reason}", restore.id)))
+/// Returns the request that undoes the restore with `id`.
+async fn undo(state: &State, caller: &Caller, path: &BucketPath, id: u64) -> Result<om::StartRestore, ApiError> {
+    let request = om::GetRestore { bucket: Some(path.address()), id, ..Default::default() };
+    let restore = state.client.get_restore(&caller.context(), request).await?;
+    if let Some(reason) = restore.obstacle_to_undo() {
+        return Err(ApiError::new(StatusCode::CONFLICT, "CANNOT_UNDO", format!("cannot undo restore {id}: {reason}")));
+    }
+    Ok(state.client.undo_request(&caller.context(), path.address(), &restore).await?)
 }
 
 /// The state that a restore brings back.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct RestoreSource {
-    /// The snapshot, as `NAME` or `DIR/NAME`. Null if only versions are used.
+    /// The time whose state is restored.
+    moment: Time,
+    /// The snapshot, as `NAME` or `DIR/NAME`. Null if versions are used.
     snapshot: Option<String>,
     snapshot_created: Option<Time>,
     /// If the restore uses versions, the time at which they were current.
     versions_as_of: Option<Time>,
+    /// If a versioned bucket is restored to a time from a snapshot, the reason why its versions do not suffice.
+    history_gap: Option<String>,
+    /// If the restore undoes another one, that restore's ID.
+    undone: Option<String>,
 }
 
 impl From<om::RestoreSource> for RestoreSource {
     fn from(source: om::RestoreSource) -> Self {
         Self {
+            moment: Time(source.moment_ms()),
             snapshot: non_empty(source.snapshot),
             snapshot_created: Time::optional(source.snapshot_created_ms),
             versions_as_of: Time::optional(source.versions_as_of_ms),
+            history_gap: non_empty(source.history_gap),
+            undone: (source.undone != 0).then(|| source.undone.to_string()),
         }
     }
 }
@@ -164,7 +171,7 @@ struct RestoreChange {
     from: Option<String>,
     /// The size of a key that is created or replaced, and otherwise 0.
     size: u64,
-    /// If the restore has skipped the change, the cause.
+    /// If the restore has skipped the change, or a dry run knows that it would, the cause.
     cause: Option<String>,
 }
 
@@ -216,6 +223,8 @@ struct RestorePlan {
     counts: RestoreCounts,
     /// In the last page, the reason why the restore would fail before its first change, such as a quota.
     refusal: Option<String>,
+    /// The value with which to start exactly this restore. It is the same in all pages.
+    confirmation: Option<String>,
 }
 
 /// The state of a restore. In `checking`, it has changed nothing yet. In `incomplete`, it has skipped some changes.
@@ -240,7 +249,7 @@ struct Restore {
     user: String,
     source: RestoreSource,
     paths: Vec<RestorePath>,
-    /// The snapshot of the bucket before the restore. Null if it was deleted, or the restore has changed nothing.
+    /// The snapshot of the paths before the restore. Null if it was deleted, or the restore has changed nothing.
     undo_snapshot: Option<String>,
     started: Time,
     ended: Option<Time>,
@@ -307,6 +316,7 @@ async fn plan_restore(
         next: non_empty(encode_cursor(&plan.next)),
         counts: plan.counts.unwrap_or_default().into(),
         refusal: non_empty(plan.refusal),
+        confirmation: non_empty(encode_cursor(&plan.confirmation)),
     }))
 }
 
@@ -366,8 +376,8 @@ async fn get_restore(
 
 /// List the changes that a restore has skipped
 ///
-/// A restore skips a path that a client has changed since its start, an open file, and a change that its user may not
-/// make.
+/// A restore skips a path that a client has changed since its start or its confirmed dry run, a key whose version was
+/// erased, an open file, and a change that its user may not make.
 #[utoipa::path(
     get, path = "/volumes/{volume}/buckets/{bucket}/restores/{restore}/skipped", tag = "Restores",
     params(BucketPath, RestoreId, Paging),

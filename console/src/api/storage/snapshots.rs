@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use http::StatusCode;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::ErrorCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -159,6 +160,24 @@ async fn add_freed_bytes(
         measured.extend(list.snapshots.into_iter().filter(|found| found.name == name));
     }
     Ok(measured)
+}
+
+/// Fails if `prefix` leads into a snapshot that does not exist, which the OM lists like an empty one.
+pub(super) async fn check_exists(
+    state: &State,
+    caller: &Caller,
+    path: &BucketPath,
+    prefix: &str,
+) -> Result<(), ApiError> {
+    let full = format!("/{prefix}");
+    let Some((directory, rest)) = full.split_once("/.snapshot/") else { return Ok(()) };
+    let Some((name, _)) = rest.split_once('/') else { return Ok(()) };
+    let name = format!("{directory}/{name}").trim_start_matches('/').to_owned();
+    match state.client.info_snapshot(&caller.context(), om::InfoSnapshot { bucket: Some(path.address()), name }).await {
+        Err(error) if error.code == ErrorCode::SnapshotNotFound => Err(error.into()),
+        // The listing has succeeded, so its result stands if the user may not see the snapshots.
+        _ => Ok(()),
+    }
 }
 
 /// Create a snapshot

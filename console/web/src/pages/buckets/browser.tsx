@@ -244,7 +244,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
 
   return (
     <>
-      {readOnly && (
+      {readOnly && !list.error && (
         <Notice>
           You are browsing the snapshot <Name value={snapshot} />, which is read-only.
         </Notice>
@@ -254,7 +254,7 @@ function Browser({ bucket, prefix }: { bucket: Bucket; prefix: string }) {
         <Card flush>
           <div class="list-toolbar folder-bar">
             <FolderPath path={path} prefix={prefix} />
-            {readOnly && <RestoreButton bucket={bucket} prefix={prefix} search={search} />}
+            {readOnly && !list.error && <RestoreButton bucket={bucket} prefix={prefix} search={search} />}
             {!readOnly && (
               <div class="row">
                 <Button icon={FolderPlus} onClick={newFolder}>

@@ -4,8 +4,8 @@ import { useState } from "preact/hooks";
 import { api, Checkbox, ErrorNotice, Facts, Form, formatBytes, formatZonedTime, Loading } from "../../kit";
 import { Message, Notice, plural, Table, TextField, TIME_ZONE, useLoad, type Schema } from "../../kit";
 import type { Address } from "./common";
-import { CHANGE_COLUMNS, changeKey, formatCounts, Paths, RESTORES, Source } from "./restore-parts";
-import type { Change, Restore } from "./restore-parts";
+import { CAUSE_COLUMN, CHANGE_COLUMNS, changeKey, formatCounts, HistoryGap, Paths, RESTORES } from "./restore-parts";
+import { Source, type Change, type Restore } from "./restore-parts";
 
 const CHANGES_SHOWN = 100;
 /** After counting this many changes, the user need not wait for the rest. The OM checks the quotas itself. */
@@ -13,7 +13,8 @@ const CHANGES_AWAITED = 10_000;
 const TYPING_PAUSE_MS = 300;
 
 type Request = Schema["RestoreRequest"];
-type Plan = Schema["RestorePlan"];
+/** `items` has the first changes that would be made, and `skipped` the first of those that would be skipped. */
+type Plan = Schema["RestorePlan"] & { skipped: Change[]; skippedCount: number };
 
 /** What a Restore button stands for. Without `snapshot` and `undo`, the user enters a time. */
 export interface Subject {
@@ -29,13 +30,19 @@ function useDryRun(path: Address, body: Request | undefined) {
   const [partial, setPartial] = useState<{ key: string; plan: Plan }>();
   const load = async (signal: AbortSignal) => {
     await new Promise((resolve) => setTimeout(resolve, TYPING_PAUSE_MS));
-    let items: Change[] = [];
+    let plan: Plan | undefined;
     for (let after: string | undefined; ;) {
       const query = { limit: 1000, after };
       const page = await api.post(`${RESTORES}/dry-run`, { path, query, body: body ?? {}, signal });
-      items = [...items, ...page.items].slice(0, CHANGES_SHOWN);
-      if (page.next === null) return { ...page, items };
-      setPartial({ key, plan: { ...page, items } });
+      const [made, skipped] = [page.items.filter(({ cause }) => !cause), page.items.filter(({ cause }) => cause)];
+      plan = {
+        ...page,
+        items: [...(plan?.items ?? []), ...made].slice(0, CHANGES_SHOWN),
+        skipped: [...(plan?.skipped ?? []), ...skipped].slice(0, CHANGES_SHOWN),
+        skippedCount: (plan?.skippedCount ?? 0) + skipped.length,
+      };
+      if (page.next === null) return plan;
+      setPartial({ key, plan });
       after = page.next;
     }
   };
@@ -43,7 +50,7 @@ function useDryRun(path: Address, body: Request | undefined) {
   return { plan: error ? undefined : (data ?? (partial?.key === key ? partial.plan : undefined)), error };
 }
 
-function DryRun({ plan: { source, items, next, counts, refusal } }: { plan: Plan }) {
+function DryRun({ plan: { source, items, next, counts, refusal, skipped, skippedCount } }: { plan: Plan }) {
   const isCounting = next !== null;
   return (
     <>
@@ -54,12 +61,29 @@ function DryRun({ plan: { source, items, next, counts, refusal } }: { plan: Plan
           counts.bytes > 0 && ["Data", `${formatBytes(counts.bytes)}, which is not copied`],
         ]}
       />
+      <HistoryGap source={source} />
       {refusal && (
         <Notice tone="danger">
           The restore is not possible: <Message text={refusal} />
         </Notice>
       )}
-      {!isCounting && counts.total === 0 && (
+      {skippedCount > 0 && (
+        <>
+          <Notice tone="warning">
+            The restore will be incomplete, because it skips {plural(skippedCount, "change")}.
+          </Notice>
+          <div class="card planned-changes" role="group" aria-label="First skipped changes" tabIndex={0}>
+            <Table
+              label="Changes to skip"
+              rows={skipped}
+              rowKey={changeKey}
+              empty={null}
+              columns={[...CHANGE_COLUMNS, CAUSE_COLUMN]}
+            />
+          </div>
+        </>
+      )}
+      {!isCounting && counts.total + skippedCount === 0 && (
         <Notice tone="good">There is nothing to restore, because nothing differs.</Notice>
       )}
       {items.length > 0 && (
@@ -72,9 +96,13 @@ function DryRun({ plan: { source, items, next, counts, refusal } }: { plan: Plan
   );
 }
 
-/** Converts the value of a `datetime-local` field, which is in the browser's time zone. */
+/**
+ * Converts the value of a `datetime-local` field, which is in the browser's time zone. Returns the end of that second,
+ * so that a time that is copied from a list includes its entry.
+ */
 function parseLocalTime(text: string): string | undefined {
   const time = new Date(text);
+  time.setUTCMilliseconds(999);
   return Number.isNaN(time.getTime()) ? undefined : time.toISOString();
 }
 
@@ -100,11 +128,14 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
   const fullName = snapshot?.includes("/") === false ? `/${snapshot}` : snapshot;
   const body: Request = undo ? { undo: undo.id } : { snapshot: fullName, asOf, paths };
   const needsTime = isByTime && asOf === undefined;
+  // In a bucket without directories, such a text is a valid name, of a folder that nobody wants.
+  const isAddress = /^(\w+:\/)?\//.test(to);
 
-  const { plan, error } = useDryRun(path, needsTime ? undefined : body);
+  const { plan, error } = useDryRun(path, needsTime || isAddress ? undefined : body);
   const changesNeeded = plan?.next === null ? 1 : CHANGES_AWAITED;
-  const isReady = plan !== undefined && !plan.refusal && plan.counts.total >= changesNeeded;
-  const start = async () => onStart(await api.post(RESTORES, { path, body }));
+  const isReady = plan !== undefined && !isAddress && !plan.refusal && plan.counts.total >= changesNeeded;
+  const start = async () =>
+    onStart(await api.post(RESTORES, { path, body: { ...body, confirmation: plan?.confirmation } }));
   const targets = undo?.paths.map(({ path, to, isPrefix }) => ({ path: to ?? path, isPrefix }));
 
   return (
@@ -139,11 +170,16 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
       )}
       <section class="stack dry-run" aria-label="Dry run">
         {needsTime && <p class="muted">Enter a time to see what would change.</p>}
-        {!needsTime && !plan && !error && <Loading />}
+        {isAddress && (
+          <Notice tone="danger">Enter the other path without the bucket and a leading slash, such as check/.</Notice>
+        )}
+        {!needsTime && !isAddress && !plan && !error && <Loading />}
         <ErrorNotice error={error} />
         {plan && <DryRun plan={plan} />}
       </section>
-      <small class="muted">O3 first takes a snapshot, so that you can undo this for 7 days.</small>
+      <small class="muted">
+        A path that changes after this dry run is skipped. You can undo the restore for 7 days.
+      </small>
     </Form>
   );
 }

@@ -1,6 +1,7 @@
 // What the dry run, the progress and the list of restores share.
 
-import { Badge, formatCount, formatEnum, formatZonedTime, Message, Name, type Column, type Schema } from "../../kit";
+import { Badge, formatCount, formatEnum, formatZonedTime, Message, Name, Notice } from "../../kit";
+import type { Column, Schema } from "../../kit";
 
 export const RESTORES = "/volumes/{volume}/buckets/{bucket}/restores";
 
@@ -29,14 +30,25 @@ export function formatCounts(counts: Schema["RestoreCounts"]): string {
   return kinds.map((kind) => `${formatCount(counts[kind])} ${kind}`).join(", ") || "None";
 }
 
-/** The snapshot or the time that a restore brings back. */
-export function Source({ source: { snapshot, snapshotCreated, versionsAsOf } }: { source: Schema["RestoreSource"] }) {
+/** The moment that a restore brings back, and where that state comes from. */
+export function Source({ source: { moment, snapshot, undone } }: { source: Schema["RestoreSource"] }) {
+  const time = formatZonedTime(moment);
+  if (!snapshot) return <span>Versions as of {time}</span>;
   return (
     <span>
-      {versionsAsOf && `Versions as of ${formatZonedTime(versionsAsOf)}${snapshot ? ", and snapshot " : ""}`}
-      {snapshot && <Name value={snapshot} />}
-      {snapshot && ` (${formatZonedTime(snapshotCreated)})`}
+      {undone ? `The state before restore ${undone}` : <Name value={snapshot} />} ({time})
     </span>
+  );
+}
+
+/** Warns if a versioned bucket gets the state of a snapshot instead of that of the requested time. */
+export function HistoryGap({ source: { moment, historyGap } }: { source: Schema["RestoreSource"] }) {
+  if (!historyGap) return null;
+  const text = `This is the state of ${formatZonedTime(moment)}. The versions do not reach the requested time`;
+  return (
+    <Notice tone="warning">
+      {text}: <Message text={historyGap} />
+    </Notice>
   );
 }
 

@@ -29,7 +29,9 @@ function CreateSnapshot({ path, onClose }: { path: Address; onClose: () => void 
 function Changes({ path, from, onClose }: { path: Address; from: Snapshot; onClose: () => void }) {
   const [to, setTo] = useState("");
   const all = useGet(SNAPSHOTS, { path, query: { order: "newest", limit: 1000 } }, { every: 0 }).data?.items ?? [];
-  const later = all.filter(({ name, created }) => name !== from.name && created >= from.created);
+  const later = all.filter(
+    ({ name, created, origin }) => name !== from.name && created >= from.created && origin !== "restore",
+  );
   const options = later.map(({ name }) => [name, visible(name)] as const);
   // A diff costs the OM as much work as there are changes, so it is not refreshed.
   const changes = usePaged(`${SNAPSHOTS}/diff`, { path, query: { from: from.name, to } }, { every: 0 });
@@ -72,28 +74,36 @@ function Changes({ path, from, onClose }: { path: Address; from: Snapshot; onClo
 
 function SnapshotActions({ path, snapshot }: { path: Address; snapshot: Snapshot }) {
   const { name, isProtected } = snapshot;
+  // An undo snapshot shows only the paths of its restore.
+  const isForUndo = snapshot.origin === "restore";
   const { isAdmin } = useSession();
   const compare = () => openDialog((close) => <Changes path={path} from={snapshot} onClose={close} />);
   const remove = () =>
     confirm({
       title: `Delete snapshot ${name}?`,
-      body: "Objects that were deleted or overwritten since, and that no other snapshot holds, are lost for good.",
+      body:
+        (isForUndo ? "The restore that took this snapshot can then no longer be undone. " : "") +
+        "Objects that were deleted or overwritten since, and that no other snapshot holds, are lost for good.",
       submit: "Delete snapshot",
       onSubmit: () => api.delete(SNAPSHOTS, { path, query: { name } }),
     });
   return (
     <div class="row snapshot-actions">
-      <Button
-        small
-        icon={History}
-        label={`Restore ${visible(name)}`}
-        onClick={() => openRestore(path, { snapshot: name })}
-      >
-        Restore
-      </Button>
-      <Button small icon={GitCompareArrows} label={`Changes since ${visible(name)}`} onClick={compare}>
-        Changes
-      </Button>
+      {!isForUndo && (
+        <>
+          <Button
+            small
+            icon={History}
+            label={`Restore ${visible(name)}`}
+            onClick={() => openRestore(path, { snapshot: name })}
+          >
+            Restore
+          </Button>
+          <Button small icon={GitCompareArrows} label={`Changes since ${visible(name)}`} onClick={compare}>
+            Changes
+          </Button>
+        </>
+      )}
       <Button
         small
         variant="ghost"
