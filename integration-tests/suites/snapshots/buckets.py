@@ -21,18 +21,19 @@ ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": 
 
 @dataclass(frozen=True)
 class Moment:
-    """A snapshot with its state, and a later time before the next snapshot. Each has the IDs of its versions."""
+    """A snapshot with its state, and a later time before the next snapshot with its state."""
 
     snapshot: str
     state: dict
-    versions: dict
     time: str
-    versions_at_time: dict
+    state_at_time: dict
 
 
 def distinct_time():
     """Returns a time in whole milliseconds that is after all earlier changes, and before all later ones."""
     now_ms = int(time.time() * 1000) + 1
+    # A whole second would also select a later snapshot of that second.
+    now_ms += now_ms % 1000 == 0
     wait_for("the clock has advanced", lambda: time.time() * 1000 >= now_ms + 1)
     return datetime.fromtimestamp(now_ms // 1000, UTC).strftime(f"%Y-%m-%dT%H:%M:%S.{now_ms % 1000:03}Z")
 
@@ -166,12 +167,12 @@ class FlatBucket:
 
     def add_moment(self, changes):
         """Takes a snapshot, and makes random changes before and after the moment's time."""
-        name, state, versions = f"s{self.random.getrandbits(32)}", self.state, self.current_versions()
+        name, state = f"s{self.random.getrandbits(32)}", self.state
         self.owner.run("sh", "snapshot", "create", self.address, name)
         print(f"{self.name}: snapshot {name}")
         self.change(changes // 2)
         self.fill()
-        self.moments.append(Moment(name, state, versions, distinct_time(), self.current_versions()))
+        self.moments.append(Moment(name, state, distinct_time(), self.state))
         print(f"{self.name}: time {self.moments[-1].time}")
         self.change(changes - changes // 2)
 
@@ -179,9 +180,6 @@ class FlatBucket:
         """Makes sure that there is something to restore."""
         while not self.state:
             self.change(1)
-
-    def current_versions(self):
-        return {}
 
     def state_as_of(self, moment):
         return moment.state
@@ -262,11 +260,7 @@ class VersionedBucket(FlatBucket):
             self.versions[key, self.s3.head_object(**self.where(key))["VersionId"]] = self.state[key]
 
     def state_as_of(self, moment):
-        # Tags and ACLs change without a new version, so only a snapshot knows the earlier ones.
-        return {
-            key: moment.state[key] if moment.versions.get(key) == version else self.versions[key, version]
-            for key, version in moment.versions_at_time.items()
-        }
+        return moment.state_at_time
 
     def check(self):
         """Also requires that a restore has neither erased nor changed a version."""

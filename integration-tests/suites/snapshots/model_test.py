@@ -94,13 +94,19 @@ class Journey:
         assert {change["path"].removesuffix("/") for change in report["skipped"]} == skipped
         bucket.check()
         if is_undone and bucket.state != before:
-            arguments = Selection(selection.target, selection.kind).arguments(bucket.address)
-            print(f"undo {arguments}")
-            self.owner.restore(*arguments, f"--from={report['undoSnapshot']}")
+            self.undo(bucket, report, Selection(selection.target, selection.kind))
             # The directories above the target are not part of it.
             parents = [path for path in ancestors(selection.target) if bucket.HAS_DIRECTORIES and path in bucket.state]
             bucket.state = {path: bucket.state[path] for path in parents} | before
             bucket.check()
+
+    def undo(self, bucket, report, target):
+        """Undoes a restore by its ID, or with the command that release 0.3.0 has printed."""
+        by_name = ["restore", *target.arguments(bucket.address), f"--from={report['undoSnapshot']}"]
+        command = self.random.choice([by_name, ["restores", "undo", bucket.address, str(report["id"])]])
+        print(f"undo with {command}")
+        undone = self.owner.json("sh", "snapshot", *command)
+        assert (undone["state"], undone["skipped"]) == ("DONE", []), undone
 
     def restore_with_kill(self, arguments, victim):
         """Kills at a random write to the Raft log. The first kill of each kind directly follows the restore's start."""

@@ -148,6 +148,18 @@ def test_a_time_selects_the_latest_earlier_snapshot(small_site, owner):
     assert read(owner.s3, "data", "key") == b"first"
 
 
+def test_an_undo_snapshot_restores_only_its_own_paths(small_site, owner):
+    address = small_site.create_bucket("data")
+    owner.s3.put_object(Bucket="data", Key="restored", Body=b"old")
+    owner.run("sh", "snapshot", "create", address, "old")
+    for key in ("restored", "other"):
+        owner.s3.put_object(Bucket="data", Key=key, Body=b"newer")
+    name = owner.restore(f"{address}/restored", "--from=old")["undoSnapshot"]
+    for path in (address, f"{address}/other"):
+        assert owner.attempt("sh", "snapshot", "restore", path, f"--from={name}").returncode != 0, path
+        assert sizes(owner, "data") == {"restored": 3, "other": 5}
+
+
 def test_a_restore_beyond_a_quota_changes_nothing(small_site, owner):
     address = small_site.create_bucket("data")
     for key in "abc":
