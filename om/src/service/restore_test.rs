@@ -25,7 +25,7 @@ fn snapshot() -> Op {
 
 fn request(path: &str, to: &str) -> om::StartRestore {
     let paths = vec![om::RestorePath { path: bytes(path), to: bytes(to), ..Default::default() }];
-    om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, as_of_ms: 0 }
+    om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, ..Default::default() }
 }
 
 fn start(path: &str, to: &str) -> Op {
@@ -258,6 +258,111 @@ async fn a_user_restores_her_own_read_only_directory() {
         .await;
     assert_eq!(lake.restore("bob", start("home", "")).await.state(), RestoreState::Done);
     lake.expect("bob", [(get("home/ro/f"), true), (put("home/ro/g"), false)]).await;
+}
+
+fn set_quota(path: &str, names: u64, snapshottable: bool) -> Op {
+    let (quota_names, snapshottable) = (Some(names), Some(snapshottable));
+    Op::UpdateDirectory(om::UpdateDirectory {
+        bucket: lake(),
+        path: bytes(path),
+        quota_bytes: None,
+        quota_names,
+        snapshottable,
+    })
+}
+
+impl Lake {
+    async fn name_quota(&self, path: &str) -> u64 {
+        let summary = Op::GetContentSummary(om::GetContentSummary { bucket: lake(), path: bytes(path) });
+        let Ok(Reply::ContentSummary(summary)) = self.run("root", summary).await else { panic!("no summary") };
+        summary.quota_names
+    }
+}
+
+fn causes(status: &om::RestoreStatus) -> Vec<String> {
+    status.skipped_changes.iter().map(|it| format!("{}: {}", it.path.escape_ascii(), it.cause)).collect()
+}
+
+#[tokio::test]
+async fn only_an_admin_restores_an_admins_quota() {
+    let lake = Lake::new(false).await;
+    lake.enforce_modes(Some(0o777)).await;
+    lake.expect("root", [(set_quota("data", 100, false), true)]).await;
+    lake.expect("alice", [set_quota("open", 100, true), snapshot(), set_quota("open", 0, false)].map(|op| (op, true)))
+        .await;
+    lake.expect("root", [set_quota("data", 50, false), remove("data/b", false)].map(|op| (op, true))).await;
+
+    let status = lake.restore("alice", start("", "")).await;
+    assert_eq!(causes(&status), ["data/: its quota was not restored: only an admin may change an admin's quota"]);
+    assert_eq!([lake.name_quota("data").await, lake.name_quota("open").await], [50, 100]);
+    assert!(lake.has_key("data/b").await);
+    assert_eq!(lake.restore("root", start("", "")).await.state(), RestoreState::Done);
+    assert_eq!(lake.name_quota("data").await, 100);
+}
+
+#[tokio::test]
+async fn a_users_directory_returns_with_its_quota_but_gains_her_nothing() {
+    let lake = Lake::new(false).await;
+    lake.enforce_modes(Some(0o777)).await;
+    lake.expect("bob", [(put("home/f"), true)]).await;
+    lake.expect("alice", [set_quota("home", 100, true), snapshot(), set_quota("home", 50, false)].map(|op| (op, true)))
+        .await;
+
+    let causes_of = async |lake: &Lake| causes(&lake.restore("bob", start("home", "")).await).concat();
+    let refused = causes_of(&lake).await;
+    assert!(refused.starts_with("home/: its quota was not restored: user `bob` may not"), "{refused}");
+    assert_eq!(lake.name_quota("home").await, 50);
+
+    lake.expect("bob", [(remove("home", false), true)]).await;
+    let refused = causes_of(&lake).await;
+    assert!(refused.starts_with("home/: its permission to have snapshots was not restored"), "{refused}");
+    assert_eq!((lake.has_key("home/f").await, lake.name_quota("home").await), (true, 100));
+}
+
+#[tokio::test]
+async fn a_storage_policy_returns_only_for_a_user_who_may_set_it() {
+    let lake = Lake::new(false).await;
+    lake.enforce_modes(Some(0o777)).await;
+    let cold = |path: &str| {
+        let change = Some(om::set_storage::Change::Policy(om::StoragePolicy::Cold.into()));
+        Op::SetStorage(om::SetStorage { bucket: self::lake(), path: bytes(path), change })
+    };
+    lake.expect("bob", [(put("mine"), true)]).await;
+    lake.expect(
+        "alice",
+        [chmod("", 0o755), chmod("open", 0o755), snapshot(), cold("open"), cold("")].map(|op| (op, true)),
+    )
+    .await;
+    lake.expect("bob", [(cold("mine"), true), (cold("open"), false), (cold(""), false)]).await;
+    let status = lake.restore("bob", start("", "")).await;
+    assert_eq!((paths(&status.skipped_changes).as_str(), status.done.unwrap().updated), (" open/", 1));
+    assert_eq!(lake.restore("alice", start("", "")).await.done.unwrap().updated, 2);
+}
+
+#[tokio::test]
+async fn a_legal_hold_returns_only_for_a_user_who_may_set_it() {
+    let lake = Lake::without_bucket(true);
+    let (address, owner) = (self::lake(), "alice".to_owned());
+    let layout = "OBJECT_STORE".to_owned();
+    let create = om::CreateBucket {
+        address,
+        owner,
+        layout,
+        create_volume: true,
+        lock: Some(om::BucketLock::default()),
+        ..Default::default()
+    };
+    lake.run("root", Op::CreateBucket(create)).await.unwrap();
+    let held = om::ObjectMeta { lock: Some(om::Lock { held: Some(true), ..Default::default() }), ..Default::default() };
+    lake.expect("alice", [put_with("k", held), snapshot(), put("k")].map(|op| (op, true))).await;
+    let allow = [statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")];
+    lake.bucket_policy([&allow[..], &[statement("Deny", "PutObjectLegalHold", "lake/*")]].concat()).await;
+
+    for (user, counts) in [("bob", (1, 1)), ("bob", (0, 1)), ("alice", (1, 0)), ("bob", (0, 0))] {
+        let status = lake.restore(user, start("", "")).await;
+        assert_eq!((status.done.unwrap().total(), status.skipped), counts, "{status:?}");
+        assert!(causes(&status).iter().all(|cause| cause.starts_with("k: its lock was not restored")), "{status:?}");
+    }
 }
 
 #[tokio::test]

@@ -18,13 +18,12 @@ use ozone_proto::om::v1 as om;
 
 use super::acl::AclRow;
 use super::deletion::DeletionRow;
-use super::time_range::TimeRange;
 use super::upload::UploadId;
 
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32 and 40–61 in use.
+/// A key or directory. Tags 1–29, 32–34 and 40–62 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -180,15 +179,21 @@ pub struct KeyRow {
     /// not recorded.
     #[prost(uint64, tag = "58")]
     pub replaced_by_user: u64,
-    /// If erasing a delete marker has made the version current again, the time for which that marker was the latest.
-    #[prost(message, optional, tag = "59")]
-    pub deleted_during: Option<TimeRange>,
     /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory above.
     #[prost(fixed32, optional, tag = "60")]
     pub copied_key_crc32c: Option<u32>,
     /// If the entry was moved to a trash, the record of that move.
     #[prost(message, optional, boxed, tag = "61")]
     pub deletion: Option<Box<DeletionRow>>,
+    /// For a directory in the table `past`, its properties at that time. Absent before layout version 5.
+    #[prost(message, optional, boxed, tag = "62")]
+    pub properties: Option<Box<super::past::PropertiesRow>>,
+    /// In a versioned bucket, the start of the version's last [period](super::period); 0 = before the history began.
+    #[prost(uint64, tag = "33")]
+    pub current_from_ms: u64,
+    /// For a noncurrent version, the end of that period; 0 = the row has none.
+    #[prost(uint64, tag = "34")]
+    pub current_until_ms: u64,
 }
 
 /// The filesystem attributes of a file or directory. Tags 1–10 in use.
@@ -346,7 +351,7 @@ impl MetaRow {
     }
 }
 
-/// An object's server-side encryption parameters. Tags 1–9 in use, the first eight as on the wire.
+/// An object's server-side encryption parameters. Tags 1–10 in use, the first eight as on the wire.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct EncryptionRow {
     /// The holder of the key that wraps the data key: 1 = the cluster (SSE-S3), 2 = a KMS (SSE-KMS), 3 = the client
@@ -377,6 +382,9 @@ pub struct EncryptionRow {
     /// The object's segments in order, if it has several and is not a multipart object.
     #[prost(message, repeated, tag = "9")]
     pub segments: Vec<SegmentRow>,
+    /// Whether the data was encrypted in the background, and so had other stored bytes under the same generation.
+    #[prost(bool, tag = "10")]
+    pub is_added: bool,
 }
 
 /// A range of an encrypted object that has its own key. Tags 1–2 in use.
@@ -520,13 +528,13 @@ pub fn unpack_meta(content_type: u32, meta: Option<&MetaRow>, full: bool) -> om:
 impl From<om::Encryption> for EncryptionRow {
     fn from(wire: om::Encryption) -> Self {
         let om::Encryption { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id } = wire;
-        Self { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, segments: Vec::new() }
+        Self { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, ..Self::default() }
     }
 }
 
 impl From<EncryptionRow> for om::Encryption {
     fn from(row: EncryptionRow) -> Self {
-        let EncryptionRow { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, segments: _ } = row;
+        let EncryptionRow { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, .. } = row;
         Self { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id }
     }
 }
@@ -660,27 +668,6 @@ impl KeyRow {
     /// Returns whether two files are known to have the same bytes.
     pub fn has_same_data(&self, other: &Self) -> bool {
         (self.etag_generation(), self.replaced_by_user) == (other.etag_generation(), other.replaced_by_user)
-    }
-
-    /// Returns this row with the metadata of `other`, apart from the times, the owner and the directory's visibility.
-    /// How and where the data is stored stays as it is.
-    pub fn with_metadata_of(&self, other: Self) -> Self {
-        let MetaRow { encryption, replication_chosen, .. } = self.meta.clone().unwrap_or_default();
-        let AttributesRow { storage_policy, erasure_coding, replicas, .. } =
-            self.attributes.clone().unwrap_or_default();
-        let attributes =
-            AttributesRow { storage_policy, erasure_coding, replicas, ..other.attributes.unwrap_or_default() };
-        Self {
-            etag_md5: other.etag_md5,
-            // Readers take the number of stored parts from the ETag.
-            etag_parts: if self.upload.is_empty() { other.etag_parts } else { self.etag_parts },
-            checksum: other.checksum,
-            content_type: other.content_type,
-            meta: MetaRow { encryption, replication_chosen, ..other.meta.unwrap_or_default() }.unless_empty(),
-            acl: other.acl,
-            attributes: (attributes != AttributesRow::default()).then_some(attributes),
-            ..self.clone()
-        }
     }
 
     /// Returns the filesystem attributes in wire form. `full` includes the extended attributes.

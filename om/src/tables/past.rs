@@ -14,6 +14,8 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Read, Result, Table};
 
 use super::key::KeyRow;
+use super::snapshot::Scope;
+use super::usage::UsageRow;
 use super::{escape, unescape};
 
 /// The table of removed key rows.
@@ -21,7 +23,7 @@ pub const TABLE: Table = Table("past");
 /// The table of current and former directory locations.
 pub const DIRECTORIES: Table = Table("directory");
 
-/// A key row that was removed but is retained for snapshots. Tags 1–5 in use.
+/// A key row that was removed but is retained for snapshots. Tags 1–4 in use, and 5 was.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PastRow {
     /// The row as it was before its removal.
@@ -37,9 +39,36 @@ pub struct PastRow {
     /// their blocks.
     #[prost(uint32, tag = "4")]
     pub replaced_slices: u32,
-    /// If the row is a version that was erased, the time of that; otherwise 0, as before layout version 4.
-    #[prost(uint64, tag = "5")]
-    pub erased_ms: u64,
+}
+
+/// The properties of a directory that are stored outside its row. The quotas are those of its
+/// [usage row](super::usage::UsageRow). Tags 1–5 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct PropertiesRow {
+    /// The space quota; 0 = none.
+    #[prost(uint64, tag = "1")]
+    pub quota_bytes: u64,
+    /// The name quota; 0 = none.
+    #[prost(uint64, tag = "2")]
+    pub quota_names: u64,
+    /// The space quota that an admin has set, if the owner has set another one.
+    #[prost(uint64, optional, tag = "3")]
+    pub admin_quota_bytes: Option<u64>,
+    /// The name quota that an admin has set, if the owner has set another one.
+    #[prost(uint64, optional, tag = "4")]
+    pub admin_quota_names: Option<u64>,
+    /// Whether the directory may have snapshots.
+    #[prost(bool, tag = "5")]
+    pub is_snapshottable: bool,
+}
+
+impl PropertiesRow {
+    /// Reads the current properties of a directory, whose usage row is `used`.
+    pub fn read(view: &dyn Read, bucket: BucketId, directory: DirectoryId, used: &UsageRow) -> Result<Self> {
+        let UsageRow { quota_bytes, quota_names, admin_quota_bytes, admin_quota_names, .. } = *used;
+        let is_snapshottable = Scope { bucket, directory }.is_snapshottable(view)?;
+        Ok(Self { quota_bytes, quota_names, admin_quota_bytes, admin_quota_names, is_snapshottable })
+    }
 }
 
 /// The location of a directory during one period of time. Tags 1–2 in use.

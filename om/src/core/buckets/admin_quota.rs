@@ -11,7 +11,7 @@ use std::fmt::Display;
 
 use ozone_common::{Error, ErrorCode};
 
-use crate::core::command::Caller;
+use crate::core::command::{Address, Caller};
 use crate::core::identity::tenant;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
@@ -36,6 +36,23 @@ impl QuotaRights {
     ) -> Result<Self, CoreError> {
         let is_admin = bucket.posix_permissions && caller.superuser || tenant::is_admin(view, caller, volume)?;
         Ok(Self { is_admin })
+    }
+
+    /// Returns the caller's authority over the directories of the bucket at `address`, which is no link.
+    ///
+    /// # Errors
+    /// `PermissionDenied` unless the caller owns or administers the bucket.
+    pub fn on_directories(
+        view: &NamespaceView<'_>,
+        caller: &Caller,
+        address: &Address,
+        bucket: &BucketRow,
+    ) -> Result<Self, CoreError> {
+        let rights = Self::on_bucket(view, caller, address.volume.as_str(), bucket)?;
+        if !rights.is_admin {
+            caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+        }
+        Ok(rights)
     }
 
     const fn is_bound(&self) -> bool {

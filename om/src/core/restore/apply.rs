@@ -8,21 +8,24 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::Op};
 
-use super::change::{Change, Kind, OPEN, is_unchanged};
+use super::change::{Base, Change, Kind, OPEN, is_unchanged, lock_of, without_lock};
+use super::directory::{self, Applied, unless_refused};
 use super::rights::{Checks, Rights};
 use super::sides::{Shape, Side, Sides};
-use super::{Restore, record};
+use super::{Restore, record, without_slash};
 use crate::core::CoreError;
 use crate::core::command::Rename;
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
 use crate::core::directories::{original, tree};
-use crate::core::snapshots::snapshot::check_name;
+use crate::core::snapshots::snapshot::{SNAPSHOT_DIRECTORY, check_name};
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
+use crate::core::versions::object_lock;
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::deletion::DeletionRow;
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, LockRow};
+use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
 
@@ -62,20 +65,23 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
         let wire = change.to_wire();
         let checks =
             Checks { context: (tx.view, tx.settings, tx.stamp.term), restore: &restore, user: user.as_deref(), change };
-        match attempt(tx, |tx| Applier::new(tx, checks)?.apply()) {
-            Ok(()) => progress.done.add(wire.action(), wire.length),
-            Err(CoreError::Rejected(_)) if wire.action() == RestoreAction::Unspecified => {}
-            Err(CoreError::Rejected(error)) if progress.skipped == tx.view.limits.restore_skipped => {
-                let text =
-                    format!("more than {} changes were skipped; the last because {}", progress.skipped, error.message);
+        let refused = match attempt(tx, |tx| Applier::new(tx, checks)?.apply()) {
+            Ok(refused_part) => {
+                progress.done.add(wire.action(), wire.length);
+                refused_part.map(|error| (RestoreAction::Update, error))
+            }
+            Err(CoreError::Rejected(_)) if wire.action() == RestoreAction::Unspecified => None,
+            Err(CoreError::Rejected(error)) => Some((wire.action(), error)),
+            Err(stop) => return Err(stop),
+        };
+        if let Some((action, Error { message: cause, .. })) = refused {
+            if progress.skipped == tx.view.limits.restore_skipped {
+                let text = format!("more than {} changes were skipped; the last because {cause}", progress.skipped);
                 return record::fail(tx, bucket, id, text);
             }
-            Err(CoreError::Rejected(error)) => {
-                let skipped = om::RestoreChange { cause: error.message, ..wire };
-                tx.batch.put(table::SKIPPED, table::skipped_key(bucket, id, progress.skipped), encode(&skipped));
-                progress.skipped += 1;
-            }
-            Err(stop) => return Err(stop),
+            let skipped = om::RestoreChange { action: action.into(), cause, ..wire };
+            tx.batch.put(table::SKIPPED, table::skipped_key(bucket, id, progress.skipped), encode(&skipped));
+            progress.skipped += 1;
         }
     }
     progress.steps += 1;
@@ -97,22 +103,25 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
 }
 
 /// Runs `change` in a transaction of its own, whose effects are added to `tx` only if it succeeds.
-fn attempt(tx: &mut Tx<'_>, change: impl FnOnce(&mut Tx<'_>) -> Result<(), CoreError>) -> Result<(), CoreError> {
+fn attempt(tx: &mut Tx<'_>, change: impl FnOnce(&mut Tx<'_>) -> Applied) -> Applied {
     let mut inner = Tx::new(tx.settings, tx.view, tx.stamp, tx.caller.clone());
     (inner.expiry_ms, inner.writer, inner.enforces_quotas) = (tx.expiry_ms, tx.writer, false);
-    change(&mut inner)?;
+    let refused_part = change(&mut inner)?;
     let effects = inner.finish(empty_response())?;
     tx.batch.extend(effects.rows);
     tx.hints.extend(effects.hints);
-    Ok(())
+    Ok(refused_part)
 }
 
 fn skipped(cause: &str) -> CoreError {
     Error::new(ErrorCode::KeyChanged, cause).into()
 }
 
+/// The cause for which a change is skipped if a client has changed its path.
+pub(super) const CHANGED: &str = "it was changed after the restore began";
+
 fn changed() -> CoreError {
-    skipped("it was changed after the restore began")
+    skipped(CHANGED)
 }
 
 struct Applier<'a, 't> {
@@ -149,7 +158,7 @@ impl<'a, 't> Applier<'a, 't> {
         if entry.row.is_open() { Err(skipped(OPEN)) } else { Ok(entry) }
     }
 
-    fn apply(mut self) -> Result<(), CoreError> {
+    fn apply(mut self) -> Applied {
         // A move is checked once its origin's current path is known.
         if !matches!(self.change.kind, Kind::Move { .. })
             && let Some(caller) = self.checks.all()?
@@ -158,16 +167,25 @@ impl<'a, 't> Applier<'a, 't> {
         }
         match &self.change.kind {
             Kind::Skip { cause, .. } => Err(skipped(cause)),
-            Kind::Move { before, .. } => self.move_back(before),
+            Kind::Move { before, .. } => self.move_back(before).map(|()| None),
             Kind::Put { source, before: None } => self.create(source),
-            Kind::Update { source, before } if self.change.path.is_empty() => self.update_root(&source.row, before),
+            Kind::Update { source, before } if self.change.path.is_empty() => {
+                self.update_root(&source.row, before).map(|()| None)
+            }
             Kind::Update { source, before } if !self.restore.is_versioned() => self.update(source, before),
             Kind::Put { source, before: Some(before) } | Kind::Update { source, before } => {
                 let entry = self.unchanged(before)?;
                 self.put_file(source, &entry.location, Some(&entry.row))
             }
-            Kind::Delete { before } => self.delete(before),
-            Kind::Hide { source, before } => self.hide(source, before.as_ref()),
+            Kind::Delete { before } => self.delete(before).map(|()| None),
+            Kind::Hide { source, before } => self.hide(source, before.as_ref()).map(|()| None),
+            Kind::Time { source, before } => {
+                let entry = self.own_directory(source, before.as_ref())?;
+                if before.as_ref().is_some_and(|before| before.modified_ms != entry.row.modified_ms) {
+                    return Err(changed());
+                }
+                directory::restore_time(self.tx, &self.checks, &entry, source)
+            }
         }
     }
 
@@ -175,8 +193,8 @@ impl<'a, 't> Applier<'a, 't> {
     fn vacant_location(&mut self) -> Result<EntryLocation, CoreError> {
         let Change { path, parent, .. } = self.change;
         let (view, id) = (self.tx.view, self.restore.bucket_id());
-        check_name(&self.bucket, path)?;
         if !self.restore.has_directories() {
+            check_name(&self.bucket, path)?;
             let marker = if self.restore.is_versioned() { version::latest(view, id, path)? } else { None };
             if marker.map(|marker| marker.into_row().generation) > self.restore.before {
                 return Err(changed());
@@ -193,6 +211,12 @@ impl<'a, 't> Applier<'a, 't> {
         };
         if !is_expected {
             return Err(skipped("its directory was not restored, or was changed after the restore began"));
+        }
+        // A path that has existed may be longer than a new one, or may predate the reservation of `.snapshot`.
+        if *missing.first().unwrap_or(&parts.last) == without_slash(SNAPSHOT_DIRECTORY)
+            && (Scope { bucket: id, directory: innermost(&ancestors) }).is_snapshottable(view)?
+        {
+            return Err(skipped("`.snapshot` is reserved, because its directory may have snapshots"));
         }
         let Some(first) = parent.missing_rows.len().checked_sub(missing.len()) else {
             return Ok(self.tx.prepare_location(&self.bucket, &self.key()?, true, NewEntry::Object)?.0);
@@ -214,19 +238,18 @@ impl<'a, 't> Applier<'a, 't> {
             restored_from: source.etag_generation(),
             ..KeyRow::default()
         };
-        self.restore.recreated(source.clone(), data, self.tx.stamp.now_ms)
+        self.restore.restored(Base::New { row: &data, now_ms: self.tx.stamp.now_ms }, source)
     }
 
-    fn create(&mut self, source: &Side) -> Result<(), CoreError> {
+    fn create(&mut self, source: &Side) -> Applied {
         let is_directory = source.row.is_directory();
         match self.current()? {
             // A client's new file, or an earlier path of the restore, has brought the same directory back.
-            Some(Entry { row, location }) if is_directory && row.is_directory() => {
-                if self.restore.needs_update(&KeyRow { implicit: false, ..row.clone() }, &source.row) {
+            Some(entry) if is_directory && entry.row.is_directory() => {
+                if self.restore.changes_row(&KeyRow { implicit: false, ..entry.row.clone() }, &source.row) {
                     return Err(changed());
                 }
-                let id = self.restore.bucket_id();
-                return if source.row.implicit { Ok(()) } else { self.tx.make_explicit(id, &location.name, &row) };
+                return self.update_entry(entry, &source.row, None).map(|(_, refused_part)| refused_part);
             }
             Some(_) => return Err(changed()),
             None => {}
@@ -237,10 +260,10 @@ impl<'a, 't> Applier<'a, 't> {
         }
         let row = KeyRow { deletion: self.record_copy(source, &location)?, ..self.new_directory(&source.row) };
         self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
-        match source.row.implicit {
-            true => Ok(()),
-            false => self.tx.enqueue_directory_event(&self.bucket, EventType::Put, &self.key()?, &row),
+        if !source.row.implicit {
+            self.tx.enqueue_directory_event(&self.bucket, EventType::Put, &self.key()?, &row)?;
         }
+        Ok(directory::restore_properties(self.tx, &self.checks, &row, (&source.row, None))?.1)
     }
 
     /// Returns the record with which a copy in a trash keeps the original path of `source`.
@@ -251,22 +274,64 @@ impl<'a, 't> Applier<'a, 't> {
         original::record_copy(self.tx, &self.bucket, (&from, &source.name, self.restore.snapshot()), to)
     }
 
-    fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
+    fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Applied {
         let restore = self.restore;
         let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
-        let data = self.tx.share_data(restore.bucket_id(), &stored)?;
-        let row = restore.recreated(restore.with_owner(self.change.index, stored), data, self.tx.stamp.now_ms);
+        let now_ms = self.tx.stamp.now_ms;
+        let meta = object_lock::with_default(&self.bucket, None, now_ms);
+        let data = KeyRow { meta, ..self.tx.share_data(restore.bucket_id(), &stored)? };
+        self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
+        let mut row =
+            restore.restored(Base::New { row: &data, now_ms }, &restore.with_owner(self.change.index, stored));
+        let refused_part = unless_refused("lock", self.check_lock(&row, lock_of(&data)))?;
+        if let Some(refusal) = &refused_part {
+            if let Kind::Update { source, before } = &self.change.kind
+                && !restore.changes_row(before, &without_lock(source.row.clone()))
+            {
+                return Err(refusal.clone().into());
+            }
+            row = without_lock(row);
+        }
         let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };
         let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
         let committed = self.tx.put_version(&self.bucket, location, old, row)?;
-        self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)
+        self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)?;
+        Ok(refused_part)
     }
 
-    fn update(&mut self, source: &Side, before: &KeyRow) -> Result<(), CoreError> {
-        let id = self.restore.bucket_id();
-        let Entry { location, row } = self.unchanged(before)?;
-        let row = self.tx.supersede(id, &location.name, &row)?;
-        self.tx.put_row(id, &location.name, &self.restore.updated(&row, &source.row))
+    /// Checks that the user may set the parts of a new version's lock that are in force and exceed the `default`.
+    fn check_lock(&self, row: &KeyRow, default: Option<LockRow>) -> Result<(), CoreError> {
+        let mut lock = lock_of(row).unwrap_or_default();
+        if lock.until_ms <= default.map_or(self.tx.expiry_ms, |default| default.until_ms) {
+            lock = LockRow { legal_hold: lock.legal_hold, ..LockRow::default() };
+        }
+        if lock == LockRow::default() { Ok(()) } else { self.checks.put_with_lock(row, Some(lock)).map(drop) }
+    }
+
+    fn update(&mut self, source: &Side, before: &KeyRow) -> Applied {
+        let entry = self.unchanged(before)?;
+        match self.update_entry(entry, &source.row, Some(before))? {
+            (false, Some(refusal)) => Err(refusal.into()),
+            (_, refused_part) => Ok(refused_part),
+        }
+    }
+
+    /// Returns whether anything has changed, and the cause if a property of a directory was skipped.
+    fn update_entry(
+        &mut self,
+        Entry { location, row }: Entry,
+        source: &KeyRow,
+        before: Option<&KeyRow>,
+    ) -> Result<(bool, Option<Error>), CoreError> {
+        let (id, sequence) = (self.restore.bucket_id(), self.tx.stamp.sequence);
+        let (has_new_properties, refused_part) =
+            directory::restore_properties(self.tx, &self.checks, &row, (source, before))?;
+        let is_changed = has_new_properties || self.restore.changes_row(&row, source);
+        if is_changed {
+            let row = self.tx.supersede(id, &location.name, &row)?;
+            self.tx.put_row(id, &location.name, &self.restore.restored(Base::Kept { row: &row, sequence }, source))?;
+        }
+        Ok((is_changed, refused_part))
     }
 
     fn update_root(&mut self, source: &KeyRow, before: &KeyRow) -> Result<(), CoreError> {
@@ -274,7 +339,7 @@ impl<'a, 't> Applier<'a, 't> {
         if root.attributes != before.attributes {
             return Err(changed());
         }
-        let updated = self.restore.updated(&root, source);
+        let updated = self.restore.restored(Base::Kept { row: &root, sequence: self.tx.stamp.sequence }, source);
         let bucket = self.tx.bucket(&self.restore.address)?;
         self.tx.put_bucket(&BucketRow { root_attributes: updated.attributes, ..bucket })
     }
@@ -299,14 +364,18 @@ impl<'a, 't> Applier<'a, 't> {
         }
     }
 
-    fn hide(&mut self, source: &KeyRow, before: Option<&KeyRow>) -> Result<(), CoreError> {
-        let id = self.restore.bucket_id();
+    /// Returns the path's directory if it still is `before`, or else the one that the restore has made from `source`.
+    fn own_directory(&self, source: &KeyRow, before: Option<&KeyRow>) -> Result<Entry, CoreError> {
         let is_own = |row: &KeyRow| match before {
             Some(before) => row.generation == before.generation,
             None => row.restored_from == source.etag_generation(),
         };
-        let found = self.current()?.filter(|entry| entry.row.is_subdirectory() && is_own(&entry.row));
-        let Entry { location, row } = found.ok_or_else(changed)?;
+        self.current()?.filter(|entry| entry.row.is_subdirectory() && is_own(&entry.row)).ok_or_else(changed)
+    }
+
+    fn hide(&mut self, source: &KeyRow, before: Option<&KeyRow>) -> Result<(), CoreError> {
+        let id = self.restore.bucket_id();
+        let Entry { location, row } = self.own_directory(source, before)?;
         if row.implicit {
             return Ok(());
         }
@@ -334,6 +403,7 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.caller = self.checks.rename(from.clone())?;
         self.vacant_location()?;
         let rename = Rename::unconditional(restore.address.clone(), KeyName::new(from)?, self.key()?, false);
-        tree::rename(self.tx, &rename).map(drop)
+        // `vacant_location` has checked the name.
+        tree::rename_with(self.tx, &rename, |_, _| Ok(())).map(drop)
     }
 }

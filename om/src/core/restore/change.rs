@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 use super::Restore;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
-use crate::tables::key::{KeyRow, MetaRow};
+use crate::tables::key::{AttributesRow, KeyRow, LockRow, MetaRow, Pair};
 
 /// A change of one path.
 #[derive(Clone, Debug)]
@@ -46,6 +46,11 @@ pub(super) enum Kind {
     },
     /// Makes a directory implicit. It is explicit while its entries change, because an implicit one cannot be empty.
     Hide {
+        source: KeyRow,
+        before: Option<KeyRow>,
+    },
+    /// Gives a directory the modification time of its source, once its entries are restored.
+    Time {
         source: KeyRow,
         before: Option<KeyRow>,
     },
@@ -97,7 +102,7 @@ impl Change {
             Kind::Update { before, .. } => (RestoreAction::Update, 0, is_open(before)),
             Kind::Delete { before } => (RestoreAction::Delete, 0, is_open(before)),
             Kind::Hide { before: Some(before), .. } if !before.implicit => (RestoreAction::Update, 0, None),
-            Kind::Hide { .. } => (RestoreAction::Unspecified, 0, None),
+            Kind::Hide { .. } | Kind::Time { .. } => (RestoreAction::Unspecified, 0, None),
             Kind::Skip { action, cause } => (*action, 0, Some(cause.clone())),
         };
         let from = if let Kind::Move { from, .. } = &self.kind { from.clone() } else { Bytes::new() };
@@ -119,59 +124,193 @@ pub(super) fn is_unchanged(current: &KeyRow, before: &KeyRow) -> bool {
     current.has_same_data(before) && normalized(current) == normalized(before)
 }
 
+/// The row that receives the attributes of a source.
+#[derive(Clone, Copy)]
+pub(super) enum Base<'a> {
+    /// The path's row, which has the source's data already, and the sequence number of the command that changes it.
+    Kept { row: &'a KeyRow, sequence: u64 },
+    /// A new row that has only the source's data, its IDs and the bucket's default retention.
+    New { row: &'a KeyRow, now_ms: u64 },
+}
+
+pub(super) fn lock_of(row: &KeyRow) -> Option<LockRow> {
+    row.meta.as_ref()?.lock
+}
+
+pub(super) fn without_lock(row: KeyRow) -> KeyRow {
+    KeyRow { meta: row.meta.and_then(|meta| MetaRow { lock: None, ..meta }.unless_empty()), ..row }
+}
+
+/// Returns `own` with the parts of the lock `source` that protect more. A restore never weakens a lock.
+fn stronger_lock(own: Option<LockRow>, source: Option<LockRow>) -> Option<LockRow> {
+    let (old, source) = (own.unwrap_or_default(), source.unwrap_or_default());
+    let LockRow { mode, until_ms, legal_hold: _ } =
+        if source.mode >= old.mode && source.until_ms > old.until_ms { source } else { old };
+    let new = LockRow { mode, until_ms, legal_hold: source.legal_hold.filter(|held| *held).or(old.legal_hold) };
+    if new == old { own } else { Some(new) }
+}
+
+/// Returns the `target_replication` with which `own` gets the replication of `source` in the background.
+///
+/// This undoes only requests for the file itself. Conversions and lifecycle transitions follow from the settings of the
+/// bucket, which a restore leaves as they are.
+fn target_replication(own: &KeyRow, source: &KeyRow) -> u32 {
+    let is_chosen =
+        |row: &KeyRow| row.target().is_some() || row.meta.as_ref().is_some_and(|it| it.replication_chosen != 0);
+    let [own_class, source_class] = [own, source].map(|row| row.meta.as_ref().and_then(MetaRow::storage_class));
+    let wanted = source.target().unwrap_or_else(|| source.replication());
+    match own_class == source_class && (is_chosen(own) || is_chosen(source)) {
+        true if wanted == own.replication() => 0,
+        true => wanted.number(),
+        false => own.target_replication,
+    }
+}
+
 impl Restore {
-    /// Returns the source's row with the owner that it gets in the path `index`.
+    /// Returns the source's row as it applies in the path `index`. A copy at another path may get another owner, and
+    /// has no lock, no quotas and no permission to have snapshots.
     pub(super) fn with_owner(&self, index: usize, source: KeyRow) -> KeyRow {
-        let is_moved = self.row.paths.get(index).is_some_and(|path| !path.to.is_empty());
-        match self.row.new_owner.as_ref().filter(|_| is_moved) {
-            Some(owner) => KeyRow { owner: owner.clone(), ..source },
-            None => source,
+        if self.row.paths.get(index).is_none_or(|path| path.to.is_empty()) {
+            return source;
         }
+        let owner = self.row.new_owner.clone().unwrap_or_else(|| source.owner.clone());
+        KeyRow { owner, properties: None, ..without_lock(source) }
     }
 
-    /// Returns `current` with the metadata of `source`. Its lock and storage class belong to its data, and stay.
-    pub(super) fn updated(&self, current: &KeyRow, source: &KeyRow) -> KeyRow {
-        let own = current.meta.clone().unwrap_or_default();
-        let mut row = current.with_metadata_of(source.clone());
-        let mut meta = MetaRow { lock: own.lock, ..row.meta.take().unwrap_or_default() };
-        meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
-        meta.headers.extend(own.headers.into_iter().filter(|header| header.name == STORAGE_CLASS_HEADER));
-        meta.headers.sort();
-        row.meta = meta.unless_empty();
-        row.owner.clone_from(&source.owner);
-        row.implicit &= source.implicit;
-        if !current.is_directory() && !self.is_versioned() && current.modified_ms != source.modified_ms {
-            row.modified_ms = source.modified_ms;
-            row.backdated_from_ms = current.age_start_ms();
-        }
-        row
-    }
+    /// Returns the row that a path has after it is restored from `source`.
+    ///
+    /// This names every field of a row and must not use `..`, so that a new field does not compile without a decision.
+    pub(super) fn restored(&self, base: Base<'_>, source: &KeyRow) -> KeyRow {
+        // `stored` is the row that describes how the data is stored.
+        let (own, stored) = match base {
+            Base::Kept { row, .. } => (row, row),
+            Base::New { row, .. } => (row, source),
+        };
+        // Versions are ordered by time. Any other key gets its old time, which lifecycle rules do not count from.
+        let (modified_ms, backdated_from_ms) = match base {
+            Base::New { now_ms, .. } if self.is_versioned() => (now_ms, 0),
+            Base::New { now_ms, .. } => (source.modified_ms, if source.modified_ms < now_ms { now_ms } else { 0 }),
+            _ if own.is_directory() || self.is_versioned() || own.modified_ms == source.modified_ms => {
+                (own.modified_ms, own.backdated_from_ms)
+            }
+            Base::Kept { .. } => (source.modified_ms, own.age_start_ms()),
+        };
+        let target_replication = target_replication(own, source);
 
-    /// Returns whether [`Self::updated`] changes anything.
-    pub(super) fn needs_update(&self, current: &KeyRow, source: &KeyRow) -> bool {
-        let updated = self.updated(current, source);
-        let stored = |row: &KeyRow| (row.meta.clone().unwrap_or_default(), row.attributes.clone().unwrap_or_default());
-        stored(&updated) != stored(current)
-            || KeyRow { meta: current.meta.clone(), attributes: current.attributes.clone(), ..updated } != *current
-    }
+        let (from, data) = (source.meta.clone().unwrap_or_default(), stored.meta.clone().unwrap_or_default());
+        let is_class = |header: &Pair| header.name == STORAGE_CLASS_HEADER;
+        let mut headers = Vec::from_iter(from.headers.into_iter().filter(|header| !is_class(header)));
+        headers.extend(data.headers.into_iter().filter(is_class));
+        headers.sort();
+        let meta = MetaRow {
+            // From the source.
+            headers,
+            user: from.user,
+            tags: from.tags,
+            s3_acl: from.s3_acl,
+            owned_by_bucket_owner: from.owned_by_bucket_owner,
+            lock: stronger_lock(lock_of(own), from.lock),
+            // These stay with the data, like the header of the storage class.
+            encryption: data.encryption,
+            replication_chosen: match base {
+                Base::Kept { sequence, .. } if ![0, own.target_replication].contains(&target_replication) => sequence,
+                _ => data.replication_chosen,
+            },
+        };
 
-    /// Returns a new row that has `data` and all metadata of `source`, apart from its lock.
-    pub(super) fn recreated(&self, source: KeyRow, data: KeyRow, now_ms: u64) -> KeyRow {
-        let KeyRow { etag_md5, etag_parts, content_type, checksum, owner, acl, attributes, .. } = source;
-        // Versions are ordered by time. Any other key keeps its time, but lifecycle rules count its age from now.
-        let modified_ms = if self.is_versioned() { now_ms } else { source.modified_ms };
+        let from = source.attributes.clone().unwrap_or_default();
+        let attributes = AttributesRow {
+            // From the source.
+            mode: from.mode,
+            group: from.group,
+            accessed_ms: from.accessed_ms,
+            extended: from.extended,
+            block_size: from.block_size,
+            crc_format: from.crc_format,
+            storage_policy: from.storage_policy,
+            erasure_coding: from.erasure_coding,
+            replicas: from.replicas,
+            has_chosen_default_mode: from.has_chosen_default_mode,
+        };
+
         KeyRow {
+            // From the source.
+            etag_md5: source.etag_md5.clone(),
+            // Readers take the number of stored parts from the ETag.
+            etag_parts: if own.upload.is_empty() { source.etag_parts } else { stored.etag_parts },
+            checksum: source.checksum.clone(),
+            content_type: source.content_type,
+            owner: source.owner.clone(),
+            acl: source.acl.clone(),
+            meta: meta.unless_empty(),
+            attributes: (attributes != AttributesRow::default()).then_some(attributes),
             modified_ms,
-            backdated_from_ms: if modified_ms < now_ms { now_ms } else { 0 },
-            meta: source.meta.and_then(|meta| MetaRow { lock: None, ..meta }.unless_empty()),
-            etag_md5,
-            etag_parts,
-            content_type,
-            checksum,
-            owner,
-            acl,
-            attributes,
-            ..data
+            backdated_from_ms,
+            target_replication,
+            // A directory becomes implicit only after its entries are restored, by `Kind::Hide`.
+            implicit: own.implicit && source.implicit,
+
+            // From the source too, but stored outside a current row. See `super::directory`.
+            entries_changed_ms: own.entries_changed_ms,
+            child_count: own.child_count,
+            properties: own.properties.clone(),
+
+            // These stay with the data.
+            length: own.length,
+            slices: own.slices.clone(),
+            upload: own.upload.clone(),
+            spilled_slices: own.spilled_slices,
+            inline_replicas: own.inline_replicas,
+            inline_crc32c: own.inline_crc32c,
+            replication: own.replication,
+            has_fallback: own.has_fallback,
+            restored_from: own.restored_from,
+            replaced_by_user: own.replaced_by_user,
+
+            // These identify the row or record its own history. They are new in a new row.
+            generation: own.generation,
+            directory: own.directory,
+            since: own.since,
+            versioned: own.versioned,
+            null_version: own.null_version,
+            lease: own.lease,
+            appended: own.appended,
+            snapshot_slice_bound: own.snapshot_slice_bound,
+            renamed_by: own.renamed_by,
+            last_lease: own.last_lease,
+            last_concat: own.last_concat,
+            skip_to: own.skip_to.clone(),
+            expiry_day: own.expiry_day,
+            assigned_id: own.assigned_id,
+            inode: own.inode,
+            foreign_id: own.foreign_id.clone(),
+            rewritten: own.rewritten,
+            is_replica: own.is_replica,
+            mirrored: own.mirrored,
+            copied_ms: own.copied_ms,
+            hidden_ms: own.hidden_ms,
+            has_default_retention: own.has_default_retention,
+            access_changed_ms: own.access_changed_ms,
+            has_imported_original: own.has_imported_original,
+            access_changed_epoch: own.access_changed_epoch,
+            copied_key_crc32c: own.copied_key_crc32c,
+            deletion: own.deletion.clone(),
+            current_from_ms: own.current_from_ms,
+            current_until_ms: own.current_until_ms,
         }
+    }
+
+    /// Returns whether a restore from `source` changes the row `current`, which has the same data.
+    pub(super) fn changes_row(&self, current: &KeyRow, source: &KeyRow) -> bool {
+        let restored = self.restored(Base::Kept { row: current, sequence: 0 }, source);
+        let stored = |row: &KeyRow| (row.meta.clone().unwrap_or_default(), row.attributes.clone().unwrap_or_default());
+        stored(&restored) != stored(current)
+            || KeyRow { meta: current.meta.clone(), attributes: current.attributes.clone(), ..restored } != *current
+    }
+
+    /// Like [`Self::changes_row`], but also compares the properties of a directory if both sides have recorded them.
+    pub(super) fn needs_update(&self, current: &KeyRow, source: &KeyRow) -> bool {
+        let properties = current.properties.as_ref().zip(source.properties.as_ref());
+        properties.is_some_and(|(current, source)| current != source) || self.changes_row(current, source)
     }
 }

@@ -10,22 +10,29 @@
 mod apply;
 mod change;
 pub(crate) mod changed;
+mod directory;
+mod confirmed;
 mod moves;
 pub(crate) mod plan;
 pub(crate) mod record;
 pub(crate) mod request;
 pub(crate) mod rights;
 mod sides;
+mod source;
 mod tally;
 mod versions;
 mod walk;
 
+#[cfg(test)]
+mod attributes_test;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
 mod restore_test;
 #[cfg(test)]
 pub(super) mod test_support;
+#[cfg(test)]
+mod time_test;
 #[cfg(test)]
 mod trash_test;
 
@@ -96,9 +103,9 @@ impl Restore {
         self.bucket.versioning() != Versioning::Off
     }
 
-    /// Returns the sequence number of the source's snapshot, if it has one.
+    /// Returns the sequence number of the source's snapshot, unless the source is the versions.
     fn snapshot(&self) -> Option<u64> {
-        Some(self.row.snapshot).filter(|sequence| *sequence != 0)
+        (self.row.source.versions_as_of_ms == 0).then_some(self.row.snapshot)
     }
 
     const fn scope(&self) -> Scope {

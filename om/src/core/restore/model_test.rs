@@ -7,28 +7,33 @@ use ozone_common::ErrorCode;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_proto::om::v1::{self as om, RestoreState};
 
-use super::test_support::{Bucket, Contents, from, path};
+use super::test_support::{Bucket, Contents, decode, encode, from, path};
 use crate::core::command::{BucketChange, Command, Layout, RestoreCommand, Versioning};
 use crate::core::test_support::seeds;
 use crate::tables::{past, shared, snapshot, snapshot_restore, usage};
 
 fn random_path(bucket: &Bucket) -> String {
     // `a.` sorts between `a` and `a/`.
-    let part = || ["a", "b", "a."][bucket.fixture.random_below(3)];
+    let is_tree = bucket.row().layout() == Layout::FileSystemOptimized;
+    let rare: &[&str] = if is_tree { &["~", "*"] } else { &["~", "a/", "/a", "a/.snapshot"] };
+    let part = || match bucket.fixture.one_in(8) {
+        true => rare[bucket.fixture.random_below(rare.len())],
+        false => ["a", "b", "a."][bucket.fixture.random_below(3)],
+    };
     (0..=bucket.fixture.random_below(3)).map(|_| part()).collect::<Vec<_>>().join("/")
 }
 
 /// Returns a path that is likely to exist, without a trailing slash.
 fn known_path(bucket: &Bucket, contents: &Contents) -> String {
     let known = contents.keys().nth(bucket.fixture.random_below(contents.len())).filter(|path| !path.is_empty());
-    known.map_or_else(|| random_path(bucket), |path| path.trim_end_matches('/').to_owned())
+    known.map_or_else(|| random_path(bucket), |path| path.strip_suffix('/').unwrap_or(path).to_owned())
 }
 
 fn change(bucket: &mut Bucket, count: usize, has_snapshots: bool) {
     for _ in 0..count {
         let (new, old) = (random_path(bucket), known_path(bucket, &bucket.contents()));
         let number = bucket.fixture.sequence;
-        let step = match bucket.fixture.random_below(27) {
+        let step = match bucket.fixture.random_below(37) {
             0..=2 => format!("put {new} {number}"),
             3 => format!("put {new}/"),
             4..=6 => format!("write {new} {}", 1 + number % 2),
@@ -43,12 +48,22 @@ fn change(bucket: &mut Bucket, count: usize, has_snapshots: bool) {
             19 => format!("trash {old}"),
             24 => format!("merge {old}"),
             25 | 26 => format!("concat {old} {}", known_path(bucket, &bucket.contents())),
+            27 => format!("object {new} {number}"),
+            28 => format!("put {new}"),
             // Versions alone bring back nothing that was erased or changed in place.
             _ if !has_snapshots => format!("del {old}"),
             20 => format!("erase {old}"),
             21 => format!("tag {old} {number}"),
             22 => format!("chmod {old} 7{}0", number % 8),
-            _ => format!("chmod / 7{}0", number % 8),
+            23 => format!("chmod / 7{}0", number % 8),
+            29 => format!("chown {old} user{}", number % 3),
+            30 => format!("touch {old} {number}"),
+            31 => format!("acl {old} user{}", number % 3),
+            32 | 33 => format!("storage {old} {}", ["1", "2", "3", "cold", "ssd", "coded"][number as usize % 6]),
+            34 => format!("storage / {}", ["cold", "ssd", "coded"][number as usize % 3]),
+            // No quota is small enough to refuse a restore.
+            35 => format!("allow {old} {}", 10_000 * (number % 3)),
+            _ => format!("quota {old} {}", (number % 3) << 40),
         };
         // Many random steps are refused, and change nothing.
         bucket.step(&step).ok();
@@ -96,9 +111,9 @@ fn restore_once(bucket: &mut Bucket, source: &Contents, request: om::StartRestor
     let is_tree = bucket.row().layout() == Layout::FileSystemOptimized;
     let top = if bucket.fixture.one_in(2) { String::new() } else { known_path(bucket, source) };
     let to = if bucket.fixture.one_in(5) { random_path(bucket) } else { String::new() };
-    let requested = om::RestorePath { to: to.into(), overwrite: true, ..path(&top) };
+    let requested = om::RestorePath { to: encode(&to).into(), overwrite: true, ..path(&top) };
     let request = om::StartRestore { paths: vec![requested], ..request };
-    let before = bucket.contents();
+    let before = bucket.details();
     let (plan, id) = match (bucket.plan(&request), bucket.start(&request)) {
         (Ok(plan), Ok(id)) => (plan, id),
         (Err(planned), Err(started)) if planned.code == started => {
@@ -120,8 +135,7 @@ fn restore_once(bucket: &mut Bucket, source: &Contents, request: om::StartRestor
     totals.renamed += status.done.unwrap().renamed;
     totals.deleted += status.done.unwrap().deleted;
 
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let (top, target) = (text(&status.paths[0].path), text(status.paths[0].target()));
+    let (top, target) = (decode(&status.paths[0].path), decode(status.paths[0].target()));
     let mut expected = before.clone();
     expected.retain(|path, _| !is_under(path, &target, is_tree) || path.is_empty());
     let restored = source.iter().filter(|(path, _)| is_under(path, &top, is_tree) && (is_tree || !path.is_empty()));
@@ -132,19 +146,30 @@ fn restore_once(bucket: &mut Bucket, source: &Contents, request: om::StartRestor
         contents
     };
     bucket.settle();
-    assert_same(&without_ancestors(bucket.contents()), &without_ancestors(expected), &context);
+    let actual = bucket.details();
+    for (path, seen) in expected.iter_mut().filter(|(path, _)| top != target && is_under(path, &target, is_tree)) {
+        // A copy leaves the properties of each directory as they are, and the bucket's root has no time to copy.
+        let Some(found) = actual.get(path).filter(|found| found.metadata.properties.is_some()) else { continue };
+        let kept = before.get(path).and_then(|seen| seen.metadata.properties.clone());
+        seen.metadata.properties = Some(kept.unwrap_or_default());
+        if top.is_empty() && *path == target {
+            seen.metadata.modified_ms = found.metadata.modified_ms;
+            seen.metadata.entries_changed_ms = found.metadata.entries_changed_ms;
+        }
+    }
+    assert_same(&without_ancestors(actual), &without_ancestors(expected), &context);
     // Once the restore has deleted a key, its name can stand for the prefix.
     let mut again = bucket.plan(&request).unwrap().changes;
-    again.retain(|change| is_tree || is_under(&text(&change.path), &target, false));
+    again.retain(|change| is_tree || is_under(&decode(&change.path), &target, false));
     assert_eq!(again, [], "a second restore has nothing to do after {context}");
 
     if status.undo_snapshot.is_empty() {
         assert_eq!(status.done.unwrap().total(), 0);
     } else if bucket.fixture.one_in(2) {
-        let undone = bucket.restore(&from(&status.undo_snapshot, [path(&target)]));
+        let undone = bucket.restore(&om::StartRestore { undo: id, ..Default::default() });
         assert_eq!(undone.state(), RestoreState::Done, "{undone:?}");
         assert_same(
-            &without_ancestors(bucket.contents()),
+            &without_ancestors(bucket.details()),
             &without_ancestors(before),
             &format!("the undo of {context}"),
         );
@@ -162,14 +187,14 @@ fn restore_beside_writer(bucket: &mut Bucket, source: &Contents, request: &om::S
         }
     });
     bucket.settle();
-    let actual = bucket.contents();
+    let actual = bucket.details();
     let last: BTreeMap<_, _> = written.into_values().collect();
     for (path, text) in &last {
         // A file that is written into a directory moves back with it.
         let has_moved = status.done.unwrap().renamed != 0 && actual.values().any(|seen| seen.text == *text);
         assert!(has_moved || actual.get(path).is_some_and(|seen| seen.text == *text), "`{path}` is lost: {status:?}");
     }
-    let reported = Vec::from_iter(status.skipped_changes.iter().map(|it| String::from_utf8(it.path.to_vec()).unwrap()));
+    let reported = Vec::from_iter(status.skipped_changes.iter().map(|it| decode(&it.path)));
     for (path, seen) in
         source.iter().filter(|(path, _)| !path.is_empty() && !path.ends_with('/') && !last.contains_key(*path))
     {
@@ -192,16 +217,25 @@ fn random_restores_bring_back_what_clients_saw() {
             bucket.update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
         }
         let has_snapshots = seed % 8 != 7;
+        if seed % 8 == 1 {
+            bucket.steps("put */*/*/a 1, write */*/*/~ 1, mkdir */*/*/b, mkdir a/*/*, mv * a/*/*/*");
+        }
         let mut sources = Vec::new();
         for round in 0..4 {
             let count = 5 + bucket.fixture.random_below(30);
             change(&mut bucket, count, has_snapshots);
             let name = format!("s{round}");
+            let open = known_path(&bucket, &bucket.contents());
+            let is_open = !is_versioned && bucket.fixture.one_in(2) && bucket.step(&format!("open {open}")).is_ok();
+            (0..round).filter(|_| is_open).for_each(|_| _ = bucket.steps(&format!("sync {open}")));
             if has_snapshots {
                 bucket.steps(&format!("snap {name}"));
             }
             let by_time = om::StartRestore { as_of_ms: bucket.fixture.now_ms, ..Default::default() };
-            sources.push((bucket.contents(), if has_snapshots && seed % 3 != 0 { from(&name, []) } else { by_time }));
+            sources.push((bucket.details(), if has_snapshots && seed % 3 != 0 { from(&name, []) } else { by_time }));
+            if is_open {
+                bucket.steps(&format!("close {open}"));
+            }
             let count = bucket.fixture.random_below(25);
             change(&mut bucket, count, has_snapshots);
             let (source, request) = sources[bucket.fixture.random_below(sources.len())].clone();

@@ -8,16 +8,17 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::Restore;
-use super::change::{Change, Kind};
+use super::change::{Base, Change, Kind};
 use super::sides::{Place, Side};
 use crate::core::access::{self, Extent, Permissions, Question};
+use crate::core::buckets::admin_quota::QuotaRights;
 use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
 use crate::core::identity::acl::owner_of;
 use crate::core::snapshots::history::directory_path;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::KeyRow;
+use crate::tables::key::{KeyRow, LockRow};
 use crate::tables::version::VersionId;
 
 /// The current permissions of a restore's user.
@@ -79,7 +80,7 @@ pub(super) fn authorize_all(
         bucket: Some(restore.address.to_wire()),
         as_of_ms: restore.row.source.versions_as_of_ms,
         paths: restore.row.paths.clone(),
-        snapshot: String::new(),
+        ..Default::default()
     };
     authorize((view, settings, 0), restore, user, &Op::StartRestore(start))
 }
@@ -100,15 +101,18 @@ impl Checks<'_> {
     pub fn all(&self) -> Result<Option<Caller>, CoreError> {
         let checked = match &self.change.kind {
             Kind::Move { from, .. } => self.rename(from.clone()),
+            // Each of a directory's properties is checked when it is set, and so is its time.
+            Kind::Update { source, before } if !self.restore.changes_row(before, &source.row) => return Ok(None),
             Kind::Update { source, before } if !self.restore.is_versioned() => {
-                self.read(source).and_then(|()| self.update(before, &self.restore.updated(before, &source.row)))
+                let restored = self.restore.restored(Base::Kept { row: before, sequence: 0 }, &source.row);
+                self.read(source).and_then(|()| self.update(before, &restored))
             }
             Kind::Put { source, .. } | Kind::Update { source, .. } => {
                 self.read(source).and_then(|()| self.put(&source.row))
             }
             Kind::Delete { .. } => self.delete(),
             Kind::Hide { before: Some(before), .. } if !before.implicit => self.delete(),
-            Kind::Hide { .. } | Kind::Skip { .. } => return Ok(None),
+            Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => return Ok(None),
         };
         checked.map(Some)
     }
@@ -150,8 +154,14 @@ impl Checks<'_> {
 
     /// Checks that the user may create or overwrite the path with `row`.
     fn put(&self, row: &KeyRow) -> Checked {
+        self.put_with_lock(row, None)
+    }
+
+    /// Like [`Self::put`], for a request that also sets `lock`.
+    pub fn put_with_lock(&self, row: &KeyRow, lock: Option<LockRow>) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
-        let meta = self.user.map(|_| om::ObjectMeta { lock: None, ..row.object_meta(true) });
+        let lock = lock.map(|LockRow { mode, until_ms, legal_hold: held }| om::Lock { mode, until_ms, held });
+        let meta = self.user.map(|_| om::ObjectMeta { lock, ..row.object_meta(true) });
         // Unlike a PUT, a copy overwrites a directory's marker even if it has no metadata.
         let (length, origin) = (row.length, om::KeyOrigin::Copy.into());
         self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() }))
@@ -165,6 +175,23 @@ impl Checks<'_> {
     pub fn rename(&self, from: Bytes) -> Checked {
         let (bucket, to) = (self.bucket(), self.change.path.clone());
         self.check(&Op::RenameKey(om::RenameKey { bucket, from, to, ..Default::default() }))
+    }
+
+    pub fn set_time(&self, modified_ms: u64) -> Result<(), CoreError> {
+        let (bucket, path, modified_ms) = (self.bucket(), self.change.path.clone(), Some(modified_ms));
+        self.check(&Op::SetAttributes(om::SetAttributes { bucket, path, modified_ms, ..Default::default() })).map(drop)
+    }
+
+    /// Checks that the user may change the directory's properties, and returns her authority over its quotas.
+    pub fn update_directory(&self) -> Result<QuotaRights, CoreError> {
+        let Some(user) = self.user else { return Ok(QuotaRights { is_admin: true }) };
+        let (view, settings, term) = self.context;
+        let update =
+            om::UpdateDirectory { bucket: self.bucket(), path: self.change.path.clone(), ..Default::default() };
+        // `authorize` would make the bucket's owner a superuser, who may change an admin's quota.
+        let (mut caller, required) = user.of(view, &Op::UpdateDirectory(update))?;
+        access::require(view, settings, &mut caller, Question { term, ..Question::new(&required, Extent::Limited) })?;
+        QuotaRights::on_directories(view, &caller, &self.restore.address, &self.restore.bucket)
     }
 
     /// Checks that the user may change the path's metadata from `old` to `new`.
@@ -189,6 +216,13 @@ impl Checks<'_> {
             let om::BucketAddress { volume, bucket } = self.restore.address.to_wire();
             let object = Some(om::AclObject { volume, bucket, key: key.clone(), prefix: false });
             ops.push(Op::ChangeAcl(om::ChangeAcl { object, ..Default::default() }));
+        }
+        let storage = |row: &KeyRow| {
+            let attributes = row.attributes.clone().unwrap_or_default();
+            (row.target_replication, attributes.storage_policy, attributes.erasure_coding, attributes.replicas)
+        };
+        if storage(old) != storage(new) {
+            ops.push(Op::SetStorage(om::SetStorage { bucket: bucket.clone(), path: key.clone(), change: None }));
         }
         let [from, to] = [old, new].map(|row| row.attributes(true).unwrap_or_default());
         let names = BTreeSet::from_iter(from.extended.keys().chain(to.extended.keys()));

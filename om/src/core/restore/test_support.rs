@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use ozone_common::ErrorCode;
 use ozone_common::id::{BucketId, GrantId};
-use ozone_common::limits::PART_LENGTH_MIN;
+use ozone_common::limits::{PART_LENGTH_MIN, PATH_PART_LENGTH_MAX};
 use ozone_common::replication::Replication;
 use ozone_kvstore::{Read, Table};
 use ozone_proto::common::v1::Block;
@@ -15,15 +15,17 @@ use super::request::Request;
 use super::{plan, record};
 use crate::background::key_purge;
 use crate::core::command::*;
+use crate::core::directories::stat;
 use crate::core::queries::read::{self, FoundKey};
 use crate::core::queries::walk::Walk;
 use crate::core::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, directory, name, put};
 use crate::core::{find_bucket, invariants};
 use crate::tables::bucket::BucketRow;
 use crate::tables::grant::GrantRange;
-use crate::tables::key::{KeyRow, MetaRow, Pair};
+use crate::tables::key::{ChecksumRow, KeyRow, MetaRow, Pair};
+use crate::tables::past::PropertiesRow;
 use crate::tables::upload::UploadId;
-use crate::tables::{deleted, snapshot, value};
+use crate::tables::{deleted, snapshot, usage, value};
 
 pub const BLOCK_LENGTH: u64 = PART_LENGTH_MIN;
 
@@ -53,8 +55,20 @@ pub fn admin() -> Caller {
     Caller { user: "alice".into(), admin: true, ..Caller::default() }
 }
 
+/// Returns the bytes of a test's path, in which `~` stands for a byte that is not UTF-8 and `*` for the longest name.
+pub fn encode(path: &str) -> Vec<u8> {
+    let path = path.replace('*', &"*".repeat(PATH_PART_LENGTH_MAX));
+    path.bytes().map(|byte| if byte == b'~' { 0xff } else { byte }).collect()
+}
+
+/// Reverses [`encode`].
+pub fn decode(path: &[u8]) -> String {
+    let path = String::from_iter(path.iter().map(|byte| if *byte == 0xff { '~' } else { char::from(*byte) }));
+    path.replace(&"*".repeat(PATH_PART_LENGTH_MAX), "*")
+}
+
 pub fn path(path: &str) -> om::RestorePath {
-    om::RestorePath { path: path.to_owned().into(), ..Default::default() }
+    om::RestorePath { path: encode(path).into(), ..Default::default() }
 }
 
 pub fn from(snapshot: &str, paths: impl Into<Vec<om::RestorePath>>) -> om::StartRestore {
@@ -62,8 +76,26 @@ pub fn from(snapshot: &str, paths: impl Into<Vec<om::RestorePath>>) -> om::Start
 }
 
 fn open(path: &str, mode: OpenMode) -> Command {
-    let (address, path, holder, metadata) = (at(), name(path.as_bytes()), "writer".into(), ObjectMetadata::default());
+    let (address, path, holder, metadata) = (at(), name(&encode(path)), "writer".into(), ObjectMetadata::default());
     Command::OpenFile(OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 })
+}
+
+/// Returns a change of nothing. The path `/` is the bucket's root.
+fn no_attributes(path: &str) -> SetAttributes {
+    SetAttributes {
+        address: at(),
+        path: (path != "/").then(|| name(&encode(path))),
+        mode: None,
+        owner: None,
+        group: None,
+        modified_ms: None,
+        accessed_ms: None,
+        extended: Vec::new(),
+        removed: Vec::new(),
+        expected_mode: None,
+        expected_extended: Vec::new(),
+        requires_enforcement: false,
+    }
 }
 
 impl Bucket {
@@ -89,7 +121,7 @@ impl Bucket {
     }
 
     pub fn find(&self, key: &str) -> Option<KeyRow> {
-        let found = crate::core::directories::path::find(&self.fixture.view(), &self.row(), key.as_bytes(), None);
+        let found = crate::core::directories::path::find(&self.fixture.view(), &self.row(), &encode(key), None);
         Some(found.ok()??.row)
     }
 
@@ -123,14 +155,14 @@ impl Bucket {
     fn put_blocks(&mut self, key: &str, count: usize, append: bool) -> Outcome {
         let replication = self.find(key).filter(|_| append).map_or(Replication::THREE, |row| row.replication());
         let (blocks, grants) = self.write(replication, count, &[]);
-        let empty = put(at(), key.as_bytes(), "alice", "");
+        let empty = put(at(), &encode(key), "alice", "");
         let intent = if append { Intent::Append { checksum: None } } else { empty.intent };
         let (data, length) = (Data::Blocks { blocks, grants: grants.clone() }, count as u64 * BLOCK_LENGTH);
         self.commit(Command::CommitKey(CommitKey { data, length, intent, ..empty }), &grants)
     }
 
     fn upload(&mut self, key: &str) -> Outcome {
-        let (address, key, metadata) = (at(), name(key.as_bytes()), ObjectMetadata::default());
+        let (address, key, metadata) = (at(), name(&encode(key)), ObjectMetadata::default());
         let initiate = InitiateUpload { address, key: key.clone(), owner: "alice".into(), metadata, random: 7 };
         let Op::UploadInitiated(reply) = self.run(Command::InitiateUpload(initiate))? else { panic!("no upload") };
         let (upload, md5) = (UploadId::parse(&reply.upload).unwrap(), bytes::Bytes::from(vec![7; 16]));
@@ -168,7 +200,7 @@ impl Bucket {
         let replication = if row.replication() == Replication::ONE { Replication::THREE } else { Replication::ONE };
         let copies = self.see(key, &row).blocks;
         let (blocks, grants) = self.write(replication, copies.len(), &copies);
-        let (holder, key, generation) = (client(0), name(key.as_bytes()), row.client_generation());
+        let (holder, key, generation) = (client(0), name(&encode(key)), row.client_generation());
         let rewrite =
             RewriteKey { holder, address: at(), key, generation, replication, blocks, grants: grants.clone() };
         self.commit(Command::RewriteKey(rewrite), &grants)
@@ -178,20 +210,25 @@ impl Bucket {
     fn merge(&mut self, key: &str) -> Outcome {
         self.find(key).filter(|row| !row.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
         self.run(open(key, OpenMode::Append))?;
-        let row = self.find(key).unwrap();
-        let last = self.see(key, &row).blocks.pop().unwrap();
-        let (blocks, grants) = self.write(row.replication(), 2, &[last]);
+        let last = self.see(key, &self.find(key).unwrap()).blocks.pop().unwrap();
+        self.sync(key, &[last], true)
+    }
+
+    /// Appends a block to an open file, after replacing its last blocks by `copies`.
+    fn sync(&mut self, key: &str, copies: &[u64], close: bool) -> Outcome {
+        let (row, replaced) = (self.find(key).unwrap(), copies.len() as u64);
+        let (blocks, grants) = self.write(row.replication(), copies.len() + 1, copies);
         let sync = SyncFile {
             holder: client(0),
             address: at(),
             lease: row.lease,
-            offset: row.length - BLOCK_LENGTH,
-            length: 2 * BLOCK_LENGTH,
+            offset: row.length - replaced * BLOCK_LENGTH,
+            length: (replaced + 1) * BLOCK_LENGTH,
             segment: None,
             data: Data::Blocks { blocks, grants: grants.clone() },
-            close: true,
+            close,
             replace_content: false,
-            replaced_blocks: 1,
+            replaced_blocks: copies.len() as _,
             epoch: 0,
             concat_id: 0,
             sets_time: None,
@@ -204,18 +241,18 @@ impl Bucket {
     /// Runs a step such as `put PATH TEXT` or `snap NAME`.
     pub fn step(&mut self, step: &str) -> Outcome {
         let (address, caller) = (at(), admin());
-        let key = |path: &str| name(path.as_bytes());
+        let key = |path: &str| name(&encode(path));
         let command = match step.split_whitespace().collect::<Vec<_>>()[..] {
-            ["put", path] => Command::CommitKey(put(address, path.as_bytes(), "alice", "")),
-            ["put", path, text] => Command::CommitKey(put(address, path.as_bytes(), "bob", text.to_owned())),
+            ["put", path] => Command::CommitKey(put(address, &encode(path), "alice", "")),
+            ["put", path, text] => Command::CommitKey(put(address, &encode(path), "bob", text.to_owned())),
             [verb @ ("write" | "append"), path, count] => {
                 return self.put_blocks(path, count.parse().unwrap(), verb == "append");
             }
             ["upload", path] => return self.upload(path),
             ["convert", path] => return self.convert(path),
-            ["mkdir", path] => directory(address, path.as_bytes()),
+            ["mkdir", path] => directory(address, &encode(path)),
             ["mv", from, to] => Command::Rename(Rename::unconditional(address, key(from), key(to), true)),
-            ["del", path] => crate::core::test_support::delete(address, path.as_bytes()),
+            ["del", path] => crate::core::test_support::delete(address, &encode(path)),
             [verb @ ("rm" | "trash"), path] => {
                 let (recursive, to_trash) = (self.row().layout() == Layout::FileSystemOptimized, verb == "trash");
                 Command::DeletePath { address, path: key(path), recursive, to_trash, if_closed_at: 0 }
@@ -230,19 +267,53 @@ impl Bucket {
                 Command::SetMeta(SetMeta { address, key: key(path), version: None, if_generation: 0, change })
             }
             ["chmod", path, mode] => Command::SetAttributes(SetAttributes {
-                address,
-                path: (path != "/").then(|| key(path)),
                 mode: Some(u32::from_str_radix(mode, 8).unwrap()),
-                owner: None,
                 group: Some(format!("group{mode}")),
-                modified_ms: None,
-                accessed_ms: None,
-                extended: Vec::new(),
-                removed: Vec::new(),
-                expected_mode: None,
-                expected_extended: Vec::new(),
-                requires_enforcement: false,
+                ..no_attributes(path)
             }),
+            ["chown", path, owner] => {
+                let extended = vec![(format!("user.{owner}"), owner.to_owned().into())];
+                Command::SetAttributes(SetAttributes { owner: Some(owner.into()), extended, ..no_attributes(path) })
+            }
+            ["touch", path, ms] => {
+                let (modified_ms, accessed_ms) = (ms.parse().ok(), ms.parse().ok().map(|ms: u64| ms + 1));
+                Command::SetAttributes(SetAttributes { modified_ms, accessed_ms, ..no_attributes(path) })
+            }
+            ["acl", path, user] => {
+                let change = AclChange::Set(vec![format!("user:{user}:r").parse().unwrap()]);
+                Command::ChangeAcl { object: AclTarget::Key(address, key(path), None), change }
+            }
+            ["object", path, value] => {
+                let mut commit = put(address, &encode(path), "bob", value.to_owned());
+                let pairs = |name: &str| vec![Pair { name: name.into(), value: value.into() }];
+                let meta = MetaRow { headers: pairs("expires"), user: pairs("u"), ..MetaRow::default() };
+                let metadata = ObjectMetadata {
+                    etag_md5: vec![value.len() as u8; 16].into(),
+                    checksum: Some(ChecksumRow { algorithm: 1, value: vec![7; 4].into(), ..ChecksumRow::default() }),
+                    content_type: 3,
+                    meta: Some(MetaRow { s3_acl: Some(S3Acl::default()), ..meta }),
+                    ..ObjectMetadata::default()
+                };
+                commit.intent = Intent::put("bob", metadata);
+                Command::CommitKey(commit)
+            }
+            ["storage", path, value] => {
+                let change = match value {
+                    "cold" => StorageChange::Policy(om::StoragePolicy::Cold),
+                    "ssd" => StorageChange::Policy(om::StoragePolicy::AllSsd),
+                    "coded" => StorageChange::ErasureCoding(Some("EC/rs-3-2-1024k".parse().unwrap())),
+                    replicas => StorageChange::Replicas(replicas.parse().unwrap()),
+                };
+                Command::SetStorage(SetStorage { address, path: (path != "/").then(|| key(path)), change })
+            }
+            ["quota", path, bytes] => Command::UpdateDirectory(UpdateDirectory {
+                address,
+                path: key(path),
+                quota_bytes: bytes.parse().ok(),
+                quota_names: None,
+                snapshottable: Some(false),
+            }),
+            [verb @ ("sync" | "close"), path] => return self.sync(path, &[], verb == "close"),
             ["open", path] => open(path, OpenMode::Overwrite),
             ["merge", path] => return self.merge(path),
             ["concat", target, source] => {
@@ -279,7 +350,7 @@ impl Bucket {
         let inline = value::get(&view, BucketId(bucket.id), row).unwrap();
         let is_versioned = bucket.versioning() != Versioning::Off;
         let found = FoundKey { bucket, row: row.clone(), is_marker: false, in_snapshot: false };
-        let blocks = read::describe_key(&view, &name(path.as_bytes()), &found, true).unwrap().blocks;
+        let blocks = read::describe_key(&view, &name(&encode(path)), &found, true).unwrap().blocks;
         let contents =
             |id: u64| if self.purged.contains(&id) { panic!("`{path}` has lost a block") } else { self.blocks[&id] };
         let meta = MetaRow { lock: None, replication_chosen: 0, ..row.meta.clone().unwrap_or_default() };
@@ -291,7 +362,10 @@ impl Bucket {
             etag_md5: row.etag_md5.clone(),
             etag_parts: row.etag_parts,
             meta: meta.unless_empty(),
+            checksum: row.checksum.clone(),
+            content_type: row.content_type,
             owner: row.owner.clone(),
+            acl: row.acl.clone(),
             implicit: row.implicit,
             attributes: row.attributes.clone().filter(|it| *it != Default::default()),
             ..KeyRow::default()
@@ -306,8 +380,29 @@ impl Bucket {
         let root = KeyRow { attributes: bucket.root_attributes.clone(), ..KeyRow::default() };
         let mut contents = Contents::from([(String::new(), self.see("/", &root))]);
         while let Some((path, row)) = walk.next().unwrap() {
-            let path = String::from_utf8(path.to_vec()).unwrap();
+            let path = decode(&path);
             contents.insert(path.clone(), self.see(&path, &row));
+        }
+        contents
+    }
+
+    /// Like [`Self::contents`], but with the times and properties of directories, and the replication that each file
+    /// has after its pending conversion.
+    pub fn details(&self) -> Contents {
+        let (view, bucket) = (self.fixture.view(), self.row());
+        let mut contents = self.contents();
+        for (path, Seen { metadata, .. }) in contents.iter_mut().skip(1) {
+            let row = self.find(path).unwrap();
+            if let Some(directory) = row.directory_id() {
+                let id = BucketId(bucket.id);
+                let used = usage::get(&view, id, directory).unwrap();
+                metadata.properties = Some(PropertiesRow::read(&view, id, directory, &used).unwrap().into());
+                metadata.modified_ms = row.modified_ms;
+                metadata.entries_changed_ms =
+                    stat::status(&view, &at(), Some(&name(&encode(path)))).unwrap().modified_ms;
+            } else if bucket.versioning() == Versioning::Off {
+                metadata.replication = row.target().unwrap_or_else(|| row.replication()).number();
+            }
         }
         contents
     }
@@ -329,7 +424,7 @@ impl Bucket {
         let request = self.request(wire.clone())?;
         let mut all = om::RestorePlan::default();
         loop {
-            let page = (all.next, 1 + self.fixture.random_below(5) as u32);
+            let page = (all.next, 1 + self.fixture.random_below(5) as u32, self.fixture.sequence);
             let page = plan::dry_run(&self.fixture.view(), &SETTINGS, (&admin(), None), &request, page)?;
             all = om::RestorePlan { changes: [all.changes, page.changes].concat(), ..page };
             if all.next.is_empty() {
@@ -340,9 +435,8 @@ impl Bucket {
 
     pub fn start(&mut self, wire: &om::StartRestore) -> Result<u64, ErrorCode> {
         let request = self.request(wire.clone()).map_err(|error| error.code)?;
-        let Op::Restore(status) = self.run(Command::Restore(RestoreCommand::Start(Box::new(request))))? else {
-            panic!("no status")
-        };
+        let start = plan::start(&self.fixture.view(), &SETTINGS, (&admin(), None), request).unwrap();
+        let Op::Restore(status) = self.run(Command::Restore(start))? else { panic!("no status") };
         Ok(status.id)
     }
 

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::DirectoryId;
-use ozone_common::limits::KEY_LENGTH_MAX;
+use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_proto::om::v1::{RestoreAction, RestorePath};
 
 use super::change::{Change, Kind, Parent};
 use super::changed::{self, Names};
+use super::confirmed::{self, Since};
 use super::moves::{MovesBack, Within};
 use super::sides::{Level, Pair, Shape, Side, Sides, directory_prefix};
+use super::versions::ERASED;
 use super::without_slash;
 use crate::core::CoreError;
 use crate::core::directories::path;
@@ -32,7 +34,7 @@ enum Stage {
     Children = 3,
     /// Deletes or hides a directory.
     Leave = 4,
-    /// Creates, changes or deletes a file.
+    /// Creates, changes or deletes a file, or sets the time of a directory.
     File = 5,
 }
 
@@ -50,6 +52,8 @@ struct Frame {
     origin: Option<(Vec<u8>, Vec<DirectoryId>)>,
     /// The reason why the entry and all below it are left as they are.
     obstacle: Option<String>,
+    /// Whether the entry itself was changed after the confirmed dry run.
+    is_unconfirmed: bool,
     parent: Arc<Parent>,
     /// What the entry's own children expect of it.
     as_parent: Option<Arc<Parent>>,
@@ -90,6 +94,8 @@ pub(super) struct Walk<'a> {
     moves: Option<MovesBack<'a>>,
     /// The result of [`changed::names`], once it is needed.
     changed: Option<Option<Arc<Names>>>,
+    /// The changes since the dry run that the user has confirmed, if she has.
+    since: Option<Since<'a>>,
     stack: Vec<Frame>,
 }
 
@@ -123,10 +129,13 @@ impl<'a> Walk<'a> {
             ancestors: top.ancestors.iter().map(|directory| directory.id).collect(),
             moves: within.map(|within| MovesBack::new(sides, within, path.target())),
             changed: None,
+            since: Since::of(sides)?,
             stack: Vec::new(),
         };
         let target = if shape == Shape::Tree { without_slash(path.target()) } else { path.target() };
+        let is_unconfirmed = walk.since.as_ref().map(|since| since.has_top(path, &top)).transpose()?;
         walk.push(top.pair, target.to_vec(), Arc::new(parent), None);
+        walk.mark(is_unconfirmed == Some(true));
 
         let names = position.name.strip_suffix(b"/").into_iter();
         for part in names.flat_map(|name| name.split(move |byte| shape == Shape::Tree && *byte == b'/')) {
@@ -172,6 +181,7 @@ impl<'a> Walk<'a> {
             done: 0,
             origin,
             obstacle,
+            is_unconfirmed: false,
             parent,
             as_parent,
             after,
@@ -181,14 +191,27 @@ impl<'a> Walk<'a> {
         self.stack.push(frame);
     }
 
-    fn obstacle(&self, Pair { source, before, .. }: &Pair, path: &[u8]) -> Option<String> {
+    /// Leaves the current entry alone if it `is_unconfirmed`, and all below it unless it is still the same directory.
+    fn mark(&mut self, is_unconfirmed: bool) {
+        let frame = self.frame_mut();
+        let [source, before] = [&frame.pair.source, &frame.pair.before].map(|it| directory(it).map(|it| it.row.directory));
+        frame.is_unconfirmed = is_unconfirmed;
+        if is_unconfirmed && (source != before || frame.origin.is_some()) {
+            frame.obstacle.get_or_insert_with(|| confirmed::CHANGED.to_owned());
+        }
+    }
+
+    fn obstacle(&self, Pair { source, before, is_erased, .. }: &Pair, path: &[u8]) -> Option<String> {
+        if *is_erased {
+            return Some(ERASED.to_owned());
+        }
         let directories = [source, before].map(directory);
         if self.path.keep_new && source.is_some() && before.is_some() && directories.iter().flatten().count() == 1 {
             return Some("a newer entry of another type has its name, and new entries are kept".to_owned());
         }
-        // This also bounds the depth of the walk.
-        if directories.iter().any(Option::is_some) && path.len() >= KEY_LENGTH_MAX {
-            return Some(format!("its path exceeds {KEY_LENGTH_MAX} bytes"));
+        // No request can name such a path either. This also bounds the depth of the walk.
+        if directories.iter().any(Option::is_some) && path.len() >= PATH_LENGTH_MAX {
+            return Some(format!("its path exceeds {PATH_LENGTH_MAX} bytes"));
         }
         let origin = [&self.path.path[..], path.get(self.path.target().len()..).unwrap_or_default()].concat();
         let sides = directories.into_iter().zip([&origin[..], path]).filter_map(|(side, path)| Some((side?, path)));
@@ -201,10 +224,13 @@ impl<'a> Walk<'a> {
         let top = &self.stack[0];
         let top = if is_tree { top.directory_path() } else { top.path.clone() };
         self.frame_mut().after = Some(pair.part.clone());
-        let is_reserved = is_tree && pair.part == without_slash(SNAPSHOT_DIRECTORY);
+        // A mirror stages its entries there.
+        let is_in_root = is_tree && self.stack.len() == 1 && self.path.path.is_empty();
+        let is_reserved = is_in_root && pair.part == without_slash(SNAPSHOT_DIRECTORY);
         let mut origin = None;
         match (&pair.source, &pair.before, &mut self.moves) {
             _ if is_reserved => pair = Pair { part: pair.part, ..Pair::default() },
+            _ if pair.is_erased => {}
             (None, ..) if self.path.keep_new => pair.before = None,
             (Some(source), None, Some(moves)) => {
                 if let Some(found) = moves.origin(source)? {
@@ -219,6 +245,10 @@ impl<'a> Walk<'a> {
             }
             _ => {}
         }
+        let is_unconfirmed = match (&self.since, self.level()) {
+            (Some(since), Some(level)) => since.has(&level, &pair, self.moves.as_ref())?,
+            _ => false,
+        };
         let (restore, index) = (self.sides.restore, self.index);
         let frame = self.frame_mut();
         let parent = frame.as_parent.get_or_insert_with(|| {
@@ -231,6 +261,7 @@ impl<'a> Walk<'a> {
         let parent = parent.clone();
         let path = [&if is_tree { frame.directory_path() } else { frame.path.clone() }, &pair.part[..]].concat();
         self.push(pair, path, parent, origin);
+        self.mark(is_unconfirmed);
         Ok(())
     }
 
@@ -294,7 +325,11 @@ impl<'a> Walk<'a> {
         }
         let frame = self.frame();
         let path = if is_directory { frame.directory_path() } else { frame.path.clone() };
-        Ok(Event::Change(Box::new(Change { index: self.index, path: path.into(), kind, parent: frame.parent.clone() })))
+        let mut change = Change { index: self.index, path: path.into(), kind, parent: frame.parent.clone() };
+        if frame.is_unconfirmed && frame.obstacle.is_none() {
+            change.kind = Kind::Skip { action: change.to_wire().action(), cause: confirmed::CHANGED.to_owned() };
+        }
+        Ok(Event::Change(Box::new(change)))
     }
 
     /// Returns the change of the current entry in a stage, and whether it concerns a directory.
@@ -305,7 +340,7 @@ impl<'a> Walk<'a> {
         let is_directory = source.as_ref().or(before.as_ref()).is_some_and(|side| side.row.is_directory());
         if let Some(cause) = &frame.obstacle {
             let action = match (source, before) {
-                (None, _) => RestoreAction::Delete,
+                (None, _) if !frame.pair.is_erased => RestoreAction::Delete,
                 (_, None) => RestoreAction::Create,
                 _ => RestoreAction::Replace,
             };
@@ -330,18 +365,40 @@ impl<'a> Walk<'a> {
             Stage::Clear => {
                 return Ok(file(before).filter(|_| directory(source).is_some()).map(|it| (delete(it), false)));
             }
-            Stage::Enter => directory(source).and_then(|source| put(source, directory(before))),
+            Stage::Enter => self.directories()?.and_then(|(source, before)| put(&source, before.as_ref())),
             Stage::Children => None,
             Stage::Leave => match (directory(source), directory(before)) {
                 (None, before) => return Ok(before.map(|before| (delete(before), true))),
                 (Some(source), before) => self.hide(&source.row, before.map(|before| &before.row))?,
             },
+            Stage::File if directory(source).is_some() => self.time()?,
             Stage::File => match file(source) {
                 Some(source) => put(source, file(before)),
                 None => file(before).filter(|_| source.is_none()).map(delete),
             },
         };
         Ok(kind.map(|kind| (kind, is_directory)))
+    }
+
+    /// Returns the [complete](Sides::complete) directories of the current entry, if its source is one.
+    fn directories(&self) -> Result<Option<(Side, Option<Side>)>, CoreError> {
+        let (sides, Pair { source, before, .. }) = (self.sides, &self.frame().pair);
+        let Some(source) = directory(source) else { return Ok(None) };
+        let before = directory(before).map(|before| sides.complete(before, sides.restore.before)).transpose()?;
+        Ok(Some((sides.complete(source, sides.restore.snapshot())?, before)))
+    }
+
+    fn time(&self) -> Result<Option<Kind>, CoreError> {
+        // A snapshot does not record the time of the bucket's root.
+        let Some((source, before)) = self.directories()?.filter(|(source, _)| source.row.is_subdirectory()) else {
+            return Ok(None);
+        };
+        let (source, before) = (source.row, before.map(|before| before.row));
+        let is_kept = match &before {
+            Some(before) if !self.frame().has_changed_children => self.sides.has_times_of(before, &source)?,
+            _ => false,
+        };
+        Ok((!is_kept).then_some(Kind::Time { source, before }))
     }
 
     fn hide(&self, source: &KeyRow, before: Option<&KeyRow>) -> Result<Option<Kind>, CoreError> {

@@ -25,7 +25,7 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::inode;
-use crate::tables::key::{self, AttributesRow, KeyRow};
+use crate::tables::key::{self, AttributesRow, KeyRow, MetaRow};
 
 /// The staging directory. Its name is reserved, so no source has it, and no client can read the files in it.
 const STAGING: &[u8] = SNAPSHOT_DIRECTORY;
@@ -63,14 +63,26 @@ impl Wanted {
     /// Returns `old` with the entry's metadata. Where and how the data is stored is up to each site.
     fn apply_to(&self, bucket: &BucketRow, old: &KeyRow) -> KeyRow {
         let new = self.row.clone().unwrap_or_default();
+        let MetaRow { encryption, replication_chosen, .. } = old.meta.clone().unwrap_or_default();
+        let AttributesRow { storage_policy, erasure_coding, replicas, .. } = old.attributes.clone().unwrap_or_default();
+        let attributes =
+            AttributesRow { storage_policy, erasure_coding, replicas, ..new.attributes.unwrap_or_default() };
         KeyRow {
+            etag_md5: new.etag_md5,
+            // Readers take the number of stored parts from the ETag.
+            etag_parts: if old.upload.is_empty() { new.etag_parts } else { old.etag_parts },
+            checksum: new.checksum,
+            content_type: new.content_type,
+            meta: MetaRow { encryption, replication_chosen, ..new.meta.unwrap_or_default() }.unless_empty(),
+            acl: new.acl,
+            attributes: (attributes != AttributesRow::default()).then_some(attributes),
             modified_ms: new.modified_ms,
             backdated_from_ms: new.backdated_from_ms,
-            deletion: new.deletion.clone(),
-            owner: if new.owner == bucket.owner { String::new() } else { new.owner.clone() },
+            deletion: new.deletion,
+            owner: if new.owner == bucket.owner { String::new() } else { new.owner },
             implicit: new.implicit && old.is_subdirectory(),
             lease: 0,
-            ..old.with_metadata_of(new)
+            ..old.clone()
         }
     }
 }

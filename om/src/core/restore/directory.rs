@@ -1,0 +1,139 @@
+//! Restores what a directory has outside its row: its quotas, its permission to have snapshots, and its time.
+//!
+//! A directory's row takes these along when it is preserved for a snapshot, and each change of them supersedes the row.
+//! If a snapshot still shows the current row, they are therefore as they were.
+
+use ozone_common::id::DirectoryId;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+
+use super::apply::CHANGED;
+use super::rights::Checks;
+use super::sides::{Side, Sides};
+use crate::core::CoreError;
+use crate::core::directories::path::Entry;
+use crate::core::snapshots::history::AsOf;
+use crate::core::transaction::Tx;
+use crate::tables::key::{self, KeyRow};
+use crate::tables::past::PropertiesRow;
+use crate::tables::snapshot::Scope;
+use crate::tables::usage::UsageRow;
+
+impl Sides<'_> {
+    /// Returns an entry of the side `as_of`. A directory has all the fields that a row of the table `past` has.
+    pub fn complete(&self, side: &Side, as_of: AsOf) -> Result<Side, CoreError> {
+        let (bucket, mut side) = (self.restore.bucket_id(), side.clone());
+        let Some(directory) = side.row.directory_id().filter(|_| side.row.properties.is_none()) else {
+            return Ok(side);
+        };
+        let is_current = match as_of {
+            None => true,
+            Some(sequence) => key::get(self.view, bucket, &side.name)?.is_some_and(|row| row.since() <= sequence),
+        };
+        if is_current {
+            let used = self.usage(&side.row)?;
+            side.row.entries_changed_ms = used.entries_changed_ms;
+            side.row.child_count = used.child_count();
+            side.row.properties = Some(Box::new(PropertiesRow::read(self.view, bucket, directory, &used)?));
+        }
+        Ok(side)
+    }
+
+    /// Returns whether the directory `row` now has the times of `source`, which is complete.
+    pub fn has_times_of(&self, row: &KeyRow, source: &KeyRow) -> Result<bool, CoreError> {
+        Ok(has_times_of(row, &self.usage(row)?, source))
+    }
+}
+
+/// S3 shows the time of a directory's row, and filesystem clients also see that of its entries.
+fn has_times_of(row: &KeyRow, used: &UsageRow, source: &KeyRow) -> bool {
+    let last_ms = |entries_changed_ms: u64| entries_changed_ms.max(row.modified_ms);
+    row.modified_ms == source.modified_ms && last_ms(used.entries_changed_ms) == last_ms(source.entries_changed_ms)
+}
+
+/// The result of a change that was made. It has the cause if a part of the change was skipped.
+pub(super) type Applied = Result<Option<Error>, CoreError>;
+
+/// Turns the refusal of one part of a change into the cause for which `part` is skipped.
+pub(super) fn unless_refused(part: &str, result: Result<(), CoreError>) -> Applied {
+    match result {
+        Ok(()) => Ok(None),
+        Err(CoreError::Rejected(error)) => {
+            Ok(Some(Error::new(error.code, format!("its {part} was not restored: {}", error.message))))
+        }
+        Err(stop) => Err(stop),
+    }
+}
+
+const fn quotas(row: &PropertiesRow) -> [(u64, Option<u64>); 2] {
+    [(row.quota_bytes, row.admin_quota_bytes), (row.quota_names, row.admin_quota_names)]
+}
+
+/// Gives a directory the properties of `source`, as far as the user may set them. `before` is its row at the start of
+/// the restore, if it had the path. The caller must preserve the row if this returns true, for a change.
+pub(super) fn restore_properties(
+    tx: &mut Tx<'_>,
+    checks: &Checks<'_>,
+    row: &KeyRow,
+    (source, before): (&KeyRow, Option<&KeyRow>),
+) -> Result<(bool, Option<Error>), CoreError> {
+    let (Some(wanted), Some(directory)) = (source.properties.as_deref(), row.directory_id()) else {
+        return Ok((false, None));
+    };
+    let bucket = checks.restore.bucket_id();
+    let present = PropertiesRow::read(tx.view, bucket, directory, &tx.read_usage(bucket, directory)?)?;
+    if before.and_then(|row| row.properties.as_deref()).is_some_and(|before| *before != present && *wanted != present) {
+        return Ok((false, Some(Error::new(ErrorCode::KeyChanged, CHANGED))));
+    }
+    let mut outcomes = Vec::new();
+    if quotas(&present) != quotas(wanted) {
+        // A quota only limits a directory, so anybody who may bring the directory back brings that back too.
+        let is_new = row.generation == tx.stamp.sequence;
+        let refusal = unless_refused("quota", if is_new { Ok(()) } else { check_quotas(checks, &present, wanted) })?;
+        if refusal.is_none() {
+            let used = tx.usage(bucket, directory)?;
+            [(used.quota_bytes, used.admin_quota_bytes), (used.quota_names, used.admin_quota_names)] = quotas(wanted);
+        }
+        outcomes.push(refusal);
+    }
+    if present.is_snapshottable != wanted.is_snapshottable {
+        let path = KeyName::new(checks.change.path.clone())?;
+        let set = |_| tx.set_snapshottable(Scope { bucket, directory }, &path, wanted.is_snapshottable);
+        outcomes.push(unless_refused("permission to have snapshots", checks.update_directory().and_then(set))?);
+    }
+    let is_changed = outcomes.iter().any(Option::is_none);
+    let join = |first: Error, second: Error| Error::new(first.code, format!("{}; {}", first.message, second.message));
+    Ok((is_changed, outcomes.into_iter().flatten().reduce(join)))
+}
+
+fn check_quotas(checks: &Checks<'_>, present: &PropertiesRow, wanted: &PropertiesRow) -> Result<(), CoreError> {
+    let set_by_admin = |row| quotas(row).map(|(quota, limit)| limit.unwrap_or(quota));
+    if !checks.update_directory()?.is_admin && set_by_admin(present) != set_by_admin(wanted) {
+        return Err(Error::new(ErrorCode::PermissionDenied, "only an admin may change an admin's quota").into());
+    }
+    Ok(())
+}
+
+/// Gives a directory the times of `source`. It keeps its own if it has other entries than the source, because clients
+/// detect changes by them. Those entries are either new, or reported as skipped.
+pub(super) fn restore_time(tx: &mut Tx<'_>, checks: &Checks<'_>, entry: &Entry, source: &KeyRow) -> Applied {
+    let Entry { location, row } = entry;
+    let (bucket, directory) = (checks.restore.bucket_id(), DirectoryId(row.directory));
+    let used = tx.read_usage(bucket, directory)?;
+    let has_other_entries = used.child_count().zip(source.child_count).is_some_and(|(now, then)| now != then);
+    if has_other_entries || has_times_of(row, &used, source) {
+        return Ok(None);
+    }
+    if let Some(refusal) = unless_refused("modification time", checks.set_time(source.modified_ms))? {
+        return Ok(Some(refusal));
+    }
+    if row.modified_ms != source.modified_ms {
+        let (modified_ms, backdated_from_ms) = (source.modified_ms, row.age_start_ms());
+        let row = KeyRow { modified_ms, backdated_from_ms, ..tx.supersede(bucket, &location.name, row)? };
+        tx.put_row(bucket, &location.name, &row)?;
+    } else if row.since() <= tx.last_snapshot(bucket)? {
+        tx.preserve_directory(bucket, &location.name, row)?;
+    }
+    tx.usage(bucket, directory)?.entries_changed_ms = source.entries_changed_ms;
+    Ok(None)
+}
