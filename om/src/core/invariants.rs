@@ -80,6 +80,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.violations.extend(super::snapshots::skip_pointer::check(view)?);
     checker.violations.extend(super::snapshots::reclaim::check_indexes(view)?);
     checker.violations.extend(super::multipart::index::check(view)?);
+    checker.violations.extend(super::versions::periods::violations(view)?);
     checker.check_usage(view)?;
     checker.violations.extend(statistics::check(view)?);
     checker.violations.extend(super::lifecycle::invariants::check(view)?);
@@ -339,7 +340,9 @@ impl Checker {
             let mut snapshot_bytes = 0;
             for held in view.scan_prefix(snapshot::HELD, &prefix, std::ops::Bound::Unbounded)? {
                 let past: Option<PastRow> = crate::tables::get(view, past::TABLE, &held?.0[prefix.len()..])?;
-                snapshot_bytes += past.unwrap_or_default().owned_data()?.map_or(0, |row| row.replicated_bytes());
+                if let Some(owned) = past.unwrap_or_default().owned_data()? {
+                    snapshot_bytes += super::snapshots::charge::of_row(view, scope.bucket, sequence, &owned)?;
+                }
             }
             self.add_usage(id, directory, &UsageRow { snapshots: 1, snapshot_bytes, ..UsageRow::default() });
         }

@@ -118,17 +118,23 @@ impl Tx<'_> {
         })
     }
 
+    /// Returns the row of a block, with this command's changes.
+    pub(super) fn read_shared(&self, bucket: BucketId, block: u64) -> Result<SharedRow, CoreError> {
+        match self.shared_blocks.get(&(bucket, block)) {
+            Some(row) => Ok(row.clone()),
+            None => Ok(shared::get(self.view, bucket, block)?),
+        }
+    }
+
     /// Removes an owner from a block if it has several. Returns whether it had.
     pub(super) fn remove_extra_owner(&mut self, bucket: BucketId, block: u64) -> Result<bool, CoreError> {
         if !self.shares_blocks(bucket)? {
             return Ok(false);
         }
-        let SharedRow { extra_owners, bytes } = match self.shared_blocks.get(&(bucket, block)) {
-            Some(row) => *row,
-            None => shared::get(self.view, bucket, block)?,
-        };
+        let SharedRow { extra_owners, bytes, owners } = self.read_shared(bucket, block)?;
         let Some(share) = bytes.checked_div(extra_owners) else { return Ok(false) };
-        self.shared_blocks.insert((bucket, block), SharedRow { extra_owners: extra_owners - 1, bytes: bytes - share });
+        let row = SharedRow { extra_owners: extra_owners - 1, bytes: bytes - share, owners };
+        self.shared_blocks.insert((bucket, block), row);
         if self.latest_bucket(bucket)?.is_some() {
             let usage = self.usage(bucket, DirectoryId::ROOT)?;
             usage.shared_bytes = usage.shared_bytes.saturating_sub(share);

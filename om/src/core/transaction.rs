@@ -28,10 +28,11 @@ use super::site::queue::Erased;
 use super::site::roles::Writer;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
+use super::versions::periods::Recorded;
 use super::work::ledger::Ledger;
 use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::migrate;
-use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
@@ -89,6 +90,8 @@ pub(crate) struct Tx<'a> {
     pub(super) is_expiry: bool,
     /// The versions that this command has deleted for good from buckets with a role in site replication.
     pub(super) erased: Vec<Erased>,
+    /// The records of periods that this command has added.
+    pub(super) periods: Recorded,
     /// The row keys of the revocations of tokens and users that this command has made.
     pub(super) revoked: BTreeSet<Vec<u8>>,
     /// The items whose entries in the expiry index this command updates.
@@ -111,10 +114,12 @@ struct BucketState {
     /// The sequence number of the latest snapshot, or 0 if the bucket has none.
     last_snapshot: u64,
     layout: Layout,
+    is_versioned: bool,
     /// The name up to which keys are in the usage statistics, or `None` if all keys are.
     statistics_cursor: Option<Bytes>,
     has_expiry_index: bool,
     has_work: bool,
+    has_default_encryption: bool,
     replication: u32,
     site: Option<SiteRole>,
     /// Whether each block has one owner. That is unknown for a deleted bucket.
@@ -127,9 +132,11 @@ impl From<&BucketRow> for BucketState {
         Self {
             last_snapshot: row.last_snapshot,
             layout: row.layout(),
+            is_versioned: row.versioning() != Versioning::Off,
             statistics_cursor,
             has_expiry_index: row.lifecycle_revision != 0,
             has_work: row.has_work,
+            has_default_encryption: row.has_default_encryption,
             replication: row.replication,
             site: row.site,
             has_only_own_blocks: !row.shares_blocks,
@@ -205,6 +212,7 @@ impl<'a> Tx<'a> {
             is_expiry: false,
             shared_path: None,
             erased: Vec::new(),
+            periods: Recorded::new(),
             revoked: BTreeSet::new(),
             expiry_updates: Updates::new(),
             ledgers: BTreeMap::new(),
@@ -245,7 +253,7 @@ impl<'a> Tx<'a> {
         let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?;
         self.batch.put(bucket::TABLE, name, encode(row));
         self.updated_buckets.insert(id, row.clone());
-        Ok(())
+        self.begin_history(row)
     }
 
     /// Moves a bucket's row to another name, under which the rest of the command writes it too.
@@ -289,6 +297,11 @@ impl<'a> Tx<'a> {
         Ok(self.bucket_state(bucket)?.layout == Layout::FileSystemOptimized)
     }
 
+    /// Returns whether a bucket exists and has ever had versioning.
+    pub fn is_versioned(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
+        Ok(self.bucket_state(bucket)?.is_versioned)
+    }
+
     /// Returns whether a bucket exists and has an expiry index.
     pub fn has_expiry_index(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.has_expiry_index)
@@ -297,6 +310,11 @@ impl<'a> Tx<'a> {
     /// Returns whether a bucket exists and has rows or counters in the work table.
     pub fn has_work(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.has_work)
+    }
+
+    /// Returns whether a bucket's row records a default encryption.
+    pub fn has_default_encryption(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
+        Ok(self.bucket_state(bucket)?.has_default_encryption)
     }
 
     /// Returns whether a block of a bucket may have several owners.
@@ -333,18 +351,18 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Charges a directory for data that a snapshot holds. Its quota can reject that only if `is_limited`.
+    /// Changes a directory's charge for data that a snapshot holds. Its quota can reject that only if `is_limited`.
     pub fn add_snapshot_bytes(
         &mut self,
         bucket: BucketId,
         directory: DirectoryId,
-        bytes: u64,
+        bytes: i64,
         is_limited: bool,
     ) -> Result<(), CoreError> {
-        let added = UsageRow { snapshot_bytes: bytes, ..UsageRow::default() };
-        self.usage(bucket, directory)?.add(&added);
+        let add = |row: &mut UsageRow| row.snapshot_bytes = row.snapshot_bytes.saturating_add_signed(bytes);
+        add(self.usage(bucket, directory)?);
         if !is_limited {
-            self.usage.entry((bucket, directory)).and_modify(|change| change.before.add(&added));
+            self.usage.entry((bucket, directory)).and_modify(|change| add(&mut change.before));
         }
         Ok(())
     }
@@ -480,7 +498,7 @@ impl<'a> Tx<'a> {
     /// Deletes the row of a file or directory, and updates the parent's time and the inode index. The caller must
     /// retire the entry.
     pub fn delete_entry(&mut self, bucket: BucketId, location: &EntryLocation, row: &KeyRow) -> Result<(), CoreError> {
-        self.batch.delete(key::TABLE, key::key(bucket, &location.name));
+        self.delete_row(bucket, &location.name, row)?;
         self.unindex_entry(bucket, row)?;
         self.touch(bucket, location.ancestors.last())
     }
@@ -547,6 +565,7 @@ impl<'a> Tx<'a> {
         self.update_sites()?;
         self.update_work()?;
         self.update_expiry_index()?;
+        self.finish_periods()?;
         self.write_freed()?;
         self.write_shared_blocks();
         self.record_changed_directories()?;
@@ -572,6 +591,7 @@ impl<'a> Tx<'a> {
         for ((counter, user), count) in &self.user_counts {
             meta::put_for_user(&mut self.batch, *counter, user, *count);
         }
+        self.finish_eras()?;
         migrate::mark_new_cluster(&mut self);
         let reply = OmResponse { op: Some(reply) }.to_bytes();
         Ok(Effects { rows: self.batch, reply: Ok(reply), hints: self.hints })

@@ -26,6 +26,7 @@ pub mod meta;
 pub mod open;
 pub mod part;
 pub mod past;
+pub mod period;
 pub mod pinned;
 pub mod ranger;
 pub mod restore;
@@ -38,7 +39,6 @@ pub mod site;
 pub mod snapshot;
 pub mod snapshot_restore;
 pub mod statistics;
-pub mod time_range;
 pub mod upload;
 pub mod usage;
 pub mod value;
@@ -83,6 +83,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (past::DIRECTORIES, TableOptions::Rows),
     (version::TABLE, TableOptions::Listing),
     (version::FOREIGN, TableOptions::Listing),
+    (period::TABLE, TableOptions::Listing),
+    (period::ENDS, TableOptions::Queue),
     (snapshot::TABLE, TableOptions::Rows),
     (snapshot::DIRECTORY_SNAPSHOTS, TableOptions::Rows),
     (snapshot::SNAPSHOTTABLE, TableOptions::Rows),
@@ -90,6 +92,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (snapshot::CHANGES, TableOptions::Rows),
     (snapshot::MOVES, TableOptions::Rows),
     (snapshot::SCOPES, TableOptions::Rows),
+    (snapshot::RESTORED, TableOptions::Rows),
     (snapshot::HELD, TableOptions::Queue),
     (snapshot::RETAINED, TableOptions::Queue),
     (snapshot::DELETED, TableOptions::Queue),

@@ -8,8 +8,8 @@ use ozone_kvstore::{Read, Result, Table};
 /// The table of shared blocks.
 pub const TABLE: Table = Table("shared_block");
 
-/// The additional owners of a block. Tags 1–2 in use.
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+/// The additional owners of a block. Tags 1–3 in use.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SharedRow {
     /// The number of owners, less one.
     #[prost(uint64, tag = "1")]
@@ -17,6 +17,42 @@ pub struct SharedRow {
     /// The bytes after replication that the usage counters include for those owners, although they take no space.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// If the block is the first of its files, the owners for which directories are charged. Empty before layout
+    /// version 5, and in a bucket without directories.
+    #[prost(message, repeated, tag = "3")]
+    pub owners: Vec<OwnerRow>,
+}
+
+/// A file, or a removed file that a directory's snapshot holds. Tags 1–5 in use.
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+pub struct OwnerRow {
+    /// The generation of its row.
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    /// The [`etag_generation`](super::key::KeyRow::etag_generation) of the data that was restored.
+    #[prost(uint64, tag = "2")]
+    pub content: u64,
+    /// The bytes after replication from the beginning of that data whose blocks the row has.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// The directory whose snapshot holds the row.
+    #[prost(uint64, tag = "4")]
+    pub directory: u64,
+    /// That snapshot's sequence number; 0 = the row is a current file, 2⁶⁴ − 1 = a deleted snapshot.
+    #[prost(uint64, tag = "5")]
+    pub snapshot: u64,
+}
+
+impl SharedRow {
+    /// Returns each held owner with the bytes that it is not charged, because a file or an earlier owner has them too.
+    pub fn uncharged(&self) -> impl Iterator<Item = (&OwnerRow, u64)> {
+        let owners = self.owners.iter().enumerate();
+        owners.clone().filter(|(_, owner)| owner.snapshot != 0).map(move |(index, held)| {
+            let charged = owners.clone().filter(|(other, owner)| *other < index || owner.snapshot == 0);
+            let same = charged.filter(|(_, owner)| owner.content == held.content).map(|(_, owner)| owner.bytes);
+            (held, held.bytes.min(same.max().unwrap_or(0)))
+        })
+    }
 }
 
 /// Returns the row key of a block.
@@ -35,6 +71,7 @@ mod tests {
 
     #[test]
     fn matches_documented_example() {
-        crate::tables::test_support::check_example(&SharedRow { extra_owners: 1, bytes: 3000 }, "shared_block");
+        let row = SharedRow { extra_owners: 1, bytes: 3000, owners: Vec::new() };
+        crate::tables::test_support::check_example(&row, "shared_block");
     }
 }

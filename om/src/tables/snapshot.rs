@@ -7,6 +7,7 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Direction, Read, Result, Table};
+use ozone_proto::om::v1 as om;
 
 /// Snapshots of whole buckets: bucket id ‖ name → [`SnapshotRow`].
 pub const TABLE: Table = Table("snapshot");
@@ -25,12 +26,15 @@ pub const RETAINED: Table = Table("retained");
 /// The snapshots since layout version 3, under their own scope and under [`Scope::all`]: [`Scope::sequence_key`] →
 /// [`ScopeRow`].
 pub const SCOPES: Table = Table("snapshot_scope");
-/// The rows of `past` whose data a snapshot holds, in buckets with directory snapshots: [`held_key`] → empty.
+/// The undo snapshots by their restored paths: [`past::key`](super::past::key) of the path and the snapshot →
+/// `prefix`, or empty for a single key.
+pub const RESTORED: Table = Table("restored_path");
+/// The rows of `past` whose data a snapshot holds, unless all snapshots show the whole bucket: [`held_key`] → empty.
 pub const HELD: Table = Table("held");
 /// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// A snapshot. Tags 1–8 in use.
+/// A snapshot. Tags 1–11 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
@@ -45,24 +49,46 @@ pub struct SnapshotRow {
     /// Whether [`MOVES`] and [`RETAINED`] cover all changes since the snapshot.
     #[prost(bool, tag = "4")]
     pub is_indexed: bool,
-    /// Bytes in the keys that the snapshot shows. Absent before layout version 3.
+    /// Bytes in the keys that the snapshot shows. Absent before layout version 3, and if it shows restored prefixes.
     #[prost(uint64, optional, tag = "5")]
     pub bytes: Option<u64>,
     /// The same bytes after replication.
     #[prost(uint64, optional, tag = "6")]
     pub replicated_bytes: Option<u64>,
     /// What has created the snapshot. Only a snapshot of a whole bucket can be other than manual.
-    #[prost(enumeration = "ozone_proto::om::v1::SnapshotOrigin", tag = "7")]
+    #[prost(enumeration = "om::SnapshotOrigin", tag = "7")]
     pub origin: i32,
     /// Whether only admins may delete or rename the snapshot, whatever the bucket's schedule is.
     #[prost(bool, tag = "8")]
     pub is_protected: bool,
+    /// Whether a restore has created the snapshot, although a rename has made its origin manual.
+    #[prost(bool, tag = "9")]
+    pub is_renamed_undo: bool,
+    /// See [`Self::restored_paths`]. Absent before layout version 5.
+    #[prost(message, repeated, tag = "10")]
+    pub restored: Vec<om::RestorePath>,
+    /// In a bucket with directories, the IDs of the root and of the other directories above the restored paths.
+    #[prost(uint64, repeated, tag = "11")]
+    pub above_restored: Vec<u64>,
+}
+
+impl SnapshotRow {
+    /// Returns whether a restore has taken the snapshot, so that it can be undone.
+    pub fn is_undo(&self) -> bool {
+        self.is_renamed_undo || self.origin() == om::SnapshotOrigin::Restore
+    }
+
+    /// Returns the targets of an undo snapshot's restore, which are all that the snapshot shows. Each has only `path`
+    /// and `is_prefix`. There are none if the snapshot shows its whole bucket or directory.
+    pub fn restored_paths(&self) -> &[om::RestorePath] {
+        &self.restored
+    }
 }
 
 /// A snapshot's entry in [`SCOPES`]. Tag 1 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct ScopeRow {
-    /// For a directory's snapshot, the bytes after replication of its rows in [`HELD`].
+    /// For a directory's snapshot, the bytes after replication for which its rows in [`HELD`] are charged.
     #[prost(uint64, tag = "1")]
     pub held_bytes: u64,
 }
@@ -137,6 +163,17 @@ impl Scope {
     /// Returns the scope under which [`SCOPES`] lists all snapshots of a bucket.
     pub const fn all(bucket: BucketId) -> Self {
         Self { bucket, directory: DirectoryId(u64::MAX) }
+    }
+
+    /// Returns the scope under which [`SCOPES`] lists the snapshots that show only restored paths.
+    pub const fn partial(bucket: BucketId) -> Self {
+        Self { bucket, directory: DirectoryId(u64::MAX - 1) }
+    }
+
+    /// Returns the row keys in [`SCOPES`] of one of this scope's snapshots.
+    pub fn index_keys(self, row: &SnapshotRow) -> [Vec<u8>; 2] {
+        let own = if row.restored.is_empty() { self } else { Self::partial(self.bucket) };
+        [own, Self::all(self.bucket)].map(|scope| scope.sequence_key(row.sequence))
     }
 
     /// Returns a snapshot's row key in [`SCOPES`].

@@ -11,8 +11,8 @@ use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, cluster_pair, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity, inode, key,
-    ldap_entry, lifecycle, meta, open, part, past, pinned, ranger, revocation, schedule, secret, setting, shared, site,
-    snapshot, snapshot_restore, time_range, upload, usage, version, volume, work,
+    ldap_entry, lifecycle, meta, open, part, past, period, pinned, ranger, revocation, schedule, secret, setting, shared, site,
+    snapshot, snapshot_restore, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -34,7 +34,8 @@ rows! {
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
         former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
         lifecycle_revision admin_quota_bytes admin_quota_names is_surveyed has_work has_foreign_ids site trash_links
-        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger;
+        is_searched_for_fragments snapshot_schedule last_manual_snapshot shares_blocks unversioned ranger
+        has_default_encryption lacks_key_author;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
@@ -43,16 +44,22 @@ rows! {
         renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
-        access_changed_epoch restored_from replaced_by_user deleted_during copied_key_crc32c deletion
+        access_changed_epoch restored_from replaced_by_user copied_key_crc32c deletion current_from_ms current_until_ms
+        properties
     }
+    past::PropertiesRow { quota_bytes quota_names admin_quota_bytes admin_quota_names is_snapshottable }
     deletion::DeletionRow { mark parent_mark; text path region }
-    time_range::TimeRange { from_ms until_ms }
+    period::PeriodRow { row ended_by }
+    period::HistoryRow { complete_from_ms records is_trimmed }
+    period::ErasRow { eras }
+    period::Era { from_ms offset_ms is_lost }
+    snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
     key::ExtendedRow { name; text value }
     key::LockRow { mode until_ms legal_hold }
     key::MetaRow { headers user tags encryption s3_acl owned_by_bucket_owner lock replication_chosen }
-    key::EncryptionRow { kind key context salt overhead bucket_key master_key_id segments, secret wrapped }
+    key::EncryptionRow { kind key context salt overhead bucket_key master_key_id segments is_added, secret wrapped }
     key::SegmentRow { length salt }
     key::Pair { name value }
     key::ChecksumRow { algorithm value composite parts }
@@ -60,12 +67,15 @@ rows! {
     S3Grant { grantee user permission }
     version::VersionRow { row removed }
     version::AssignedId { after random }
-    past::PastRow { row removed shares_data replaced_slices erased_ms }
+    past::PastRow { row removed shares_data replaced_slices }
     past::DirectoryRow { removed; text name }
     upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
     part::PartRow { length modified_ms md5 slices checksum salt overhead has_fallback }
     part::RunRow { first_part count offset stored_offset length stored_length generation }
-    snapshot::SnapshotRow { sequence created_ms root_attributes is_indexed bytes replicated_bytes origin is_protected }
+    snapshot::SnapshotRow {
+        sequence created_ms root_attributes is_indexed bytes replicated_bytes origin is_protected is_renamed_undo
+        restored above_restored
+    }
     snapshot::ScopeRow { held_bytes }
     snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
     snapshot::MoveRow { ; text from to }
@@ -79,17 +89,18 @@ rows! {
     schedule::Slot { period snapshot }
     snapshot_restore::RestoreRow {
         paths source snapshot directory directory_length author always_checks_acls new_owner started_ms is_indexed
-        origin
+        origin history_ms confirmed
     }
     snapshot_restore::ProgressRow { state pass position steps planned done skipped ended_ms error snapshot user }
     snapshot_restore::Position { index stage; text name }
     snapshot_restore::Tally { counts bucket directories }
     snapshot_restore::Growth { names bytes }
     RestorePath { keep_new overwrite is_prefix; text path to }
-    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms }
+    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone }
     RestoreCounts { created replaced updated renamed deleted bytes }
     RestoreChange { action length cause; text path from }
-    shared::SharedRow { extra_owners bytes }
+    shared::SharedRow { extra_owners bytes owners }
+    shared::OwnerRow { generation content bytes directory snapshot }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
     open::StreamRow { gateway writer block offset epoch process }
     open::HolderRow { renewed_ms files }
@@ -128,13 +139,14 @@ rows! {
     site::IncomingRow { round attempt first_attempt previous is_complete is_promoting }
     work::WorkRow {
         sequence generation length queued_ms is_conversion cause attempts retry_ms old_version_changed kept_versions
-        erased_ms hides_surplus
+        erased_ms hides_surplus is_encryption
     }
     work::CauseRow { code message }
     work::Amount { keys bytes }
     work::StateRow {
         ready failed skipped done queue_cursor review_cursor count_cursor unconverted below fallback queued_conversions
-        is_converting is_cancelled started started_ms copies_retained is_rescan_due is_admins
+        is_converting is_cancelled started started_ms copies_retained is_rescan_due is_admins unencrypted
+        queued_encryptions
     }
     event::EventRow {
         event_type version time_ms length etag_md5 etag_parts user generation source_address request_id gateway
@@ -239,6 +251,9 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         part::RUNS => ("bucket", message::<part::RunRow>),
         past::TABLE => ("bucket", message::<past::PastRow>),
         past::DIRECTORIES => ("bucket directory", message::<past::DirectoryRow>),
+        period::TABLE => ("bucket", message::<period::PeriodRow>),
+        period::ENDS if row_key.len() == 8 => ("bucket", message::<period::HistoryRow>),
+        period::ENDS => ("bucket untilMs", as_text),
         version::FOREIGN => ("bucket", as_number),
         version::TABLE => ("bucket", message::<version::VersionRow>),
         snapshot::TABLE => ("bucket", message::<snapshot::SnapshotRow>),
@@ -248,6 +263,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         snapshot::CHANGES => ("bucket sequence", message::<snapshot::ChangeRow>),
         snapshot::MOVES => ("bucket inode sequence", message::<snapshot::MoveRow>),
         snapshot::SCOPES => ("bucket directory snapshot", message::<snapshot::ScopeRow>),
+        snapshot::RESTORED => ("bucket", as_text),
         snapshot::HELD => ("bucket snapshot", as_text),
         snapshot::RETAINED => ("bucket snapshot sequence", as_text),
         snapshot::DELETED => ("sequence", message::<snapshot::DeletedSnapshotRow>),
@@ -277,6 +293,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         usage::TABLE if row_key.get(16).is_some_and(|kind| *kind != b'p') => ("bucket", as_text),
         usage::TABLE if row_key.len() > 16 => ("bucket", message::<usage::UsageRow>),
         usage::TABLE => ("bucket directory", message::<usage::UsageRow>),
+        meta::TABLE if row_key == period::ERAS => ("", message::<period::ErasRow>),
         meta::TABLE if row_key == pinned::WINDOWS => ("", message::<pinned::WindowsRow>),
         meta::TABLE if row_key.starts_with(pinned::SHARES) => ("", message::<pinned::ShareRow>),
         meta::TABLE if row_key == revocation::LEDGER => ("", message::<revocation::LedgerRow>),

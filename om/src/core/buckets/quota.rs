@@ -52,6 +52,10 @@ impl Margin {
     /// LIMIT: five replicated metadata files of the largest size.
     const TABLE_CLEANUP: Self = Self { bytes: 256 << 20, names: 100 };
 
+    /// LIMIT: the copies of inline values by which a restore to their own paths may exceed a quota. The originals are
+    /// freed only with the snapshot, which the user cannot give up before she has restored them.
+    pub const RESTORE: Self = Self { bytes: 256 << 20, names: 0 };
+
     pub fn of(caller: &Caller) -> Self {
         if caller.cleans_table { Self::TABLE_CLEANUP } else { Self::default() }
     }

@@ -16,6 +16,7 @@ use super::path::Directory;
 use crate::core::CoreError;
 use crate::core::site::roles::Writer;
 use crate::core::snapshots::history::AsOf;
+use crate::core::snapshots::undo;
 use crate::core::transaction::Tx;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::usage;
@@ -76,9 +77,12 @@ pub(crate) fn time_and_child_count(
         None => true,
         Some(snapshot) => key::get(view, bucket, name)?.is_some_and(|current| current.since() <= snapshot),
     };
+    // Above its restored paths, an undo snapshot shows only some of the entries.
+    let undo = as_of.map(|snapshot| undo::partial(view, bucket, snapshot)).transpose()?.flatten();
+    let is_whole = undo.is_none_or(|undo| !undo.above_restored.contains(&row.directory));
     if !is_current {
-        return Ok((row.modified_ms.max(row.entries_changed_ms), row.child_count));
+        return Ok((row.modified_ms.max(row.entries_changed_ms), row.child_count.filter(|_| is_whole)));
     }
     let used = usage::get(view, bucket, DirectoryId(row.directory))?;
-    Ok((row.modified_ms.max(used.entries_changed_ms), used.child_count()))
+    Ok((row.modified_ms.max(used.entries_changed_ms), used.child_count().filter(|_| is_whole)))
 }

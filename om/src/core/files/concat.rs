@@ -136,6 +136,7 @@ fn remove_source(
         }
         tx.unindex_parts(id, upload)?;
     }
+    tx.move_charge(id, (row, None), None)?;
     tx.delete_entry(id, location, row)?;
     tx.count_entry(id, location, row, Sign::Subtract)?;
     tx.handle_empty_ancestors(id, &location.ancestors, EmptyDirectoryPolicy::Keep)?;

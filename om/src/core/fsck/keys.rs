@@ -183,9 +183,10 @@ impl Scan<'_> {
             let Some(ancestry) = Ancestry::at(view, id, directory, sequence)? else { continue };
             for (depth, root) in ancestry.ids().enumerate() {
                 let found = Scope { bucket: id, directory: root }.get(view, &String::from_utf8_lossy(&name))?;
-                if found.is_some_and(|snapshot| snapshot.sequence == sequence) {
+                let path = || [&ancestry.path()[..], leaf].concat();
+                if found.is_some_and(|snapshot| snapshot.sequence == sequence && snapshot.shows(&path())) {
                     if affected.key.is_empty() {
-                        affected.key = [&ancestry.path()[..], leaf].concat().into();
+                        affected.key = path().into();
                     }
                     let root = Ancestry::current(view, id, root)?.as_ref().map(Ancestry::path).unwrap_or_default();
                     let within = ancestry.relative_path(depth);

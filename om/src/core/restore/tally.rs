@@ -1,12 +1,16 @@
 //! Adds up a restore's changes, and checks the sums against the quotas before anything changes.
 //!
 //! The steps do not enforce quotas, because one may exceed a quota that a later one meets again.
+//!
+//! Shared blocks take no new space, so they count only toward the quotas of directories that their source is not in,
+//! as they would for a move. Inline values are copied, and count toward all quotas.
 
 use ozone_common::id::DirectoryId;
 use ozone_common::{Error, ErrorCode};
 
 use super::change::{Change, Kind};
 use super::sides::Sides;
+use super::{Restore, without_slash};
 use crate::core::CoreError;
 use crate::core::buckets::quota::{self, BucketQuota, Margin};
 use crate::tables::key::KeyRow;
@@ -36,6 +40,21 @@ impl Growth {
     }
 }
 
+/// Returns the number of directories that are above both paths.
+fn common_depth(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).filter(|(byte, _)| **byte == b'/').count()
+}
+
+/// Returns the number of missing directories that are created above a change. An earlier path may create some of them.
+fn new_ancestors(restore: &Restore, change: &Change) -> usize {
+    if change.parent.missing == 0 {
+        return 0;
+    }
+    let path = without_slash(&change.path);
+    let earlier = restore.row.paths.iter().take(change.index).map(|it| common_depth(path, it.target()));
+    change.parent.missing.min(common_depth(path, path) - earlier.max().unwrap_or(0))
+}
+
 /// Adds a change. It is below the directories `above`, and a move starts below `origin`.
 pub(super) fn add(
     sides: Sides<'_>,
@@ -50,7 +69,7 @@ pub(super) fn add(
     tally.counts.add(wire.action(), wire.length);
     let growth = match &change.kind {
         Kind::Put { source, before } => {
-            let ancestors = Growth { names: change.parent.missing as i64, bytes: 0 };
+            let ancestors = Growth { names: new_ancestors(sides.restore, change) as i64, bytes: 0 };
             Growth::of(&source.row).plus(ancestors).plus(before.as_ref().map(Growth::of).unwrap_or_default().negated())
         }
         Kind::Delete { before } => Growth::of(before).negated(),
@@ -59,7 +78,7 @@ pub(super) fn add(
             Growth { names: (keys + directories + 1).cast_signed(), bytes: replicated_bytes.cast_signed() }
         }
         Kind::Move { before, .. } => Growth::of(&before.row),
-        Kind::Update { .. } | Kind::Hide { .. } | Kind::Skip { .. } => Growth::default(),
+        Kind::Update { .. } | Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => Growth::default(),
     };
     // The undo snapshot keeps the bytes that are replaced, and shared blocks count once. Only inline values are copied.
     let copied = match &change.kind {
@@ -71,8 +90,18 @@ pub(super) fn add(
     let bytes = copied.filter(|row| row.is_inline()).map_or(0, |row| Growth::of(row).bytes);
     tally.bucket = tally.bucket.plus(Growth { names: if is_move { 0 } else { growth.names }, bytes });
 
+    let shared = match &change.kind {
+        Kind::Put { source, .. } if !source.row.is_inline() => Growth::of(&source.row).bytes,
+        Kind::Move { .. } => growth.bytes,
+        _ => 0,
+    };
+    let elsewhere = sides.restore.row.paths.get(change.index).filter(|path| !path.to.is_empty());
+    let above_source = elsewhere.map_or(usize::MAX, |path| common_depth(&path.path, &path.to));
+    let entered = above.into_iter().enumerate().map(|(depth, directory)| {
+        (directory, growth.plus(Growth { names: 0, bytes: if depth < above_source { -shared } else { 0 } }))
+    });
     let left = origin.into_iter().filter(|_| is_move).map(|directory| (directory, growth.negated()));
-    for (directory, growth) in above.into_iter().map(|directory| (directory, growth)).chain(left) {
+    for (directory, growth) in entered.chain(left) {
         let used = usage::get(sides.view, sides.restore.bucket_id(), directory)?;
         if used.quota_bytes != 0 || used.quota_names != 0 {
             let sum = tally.directories.entry(directory.get()).or_default();
@@ -90,19 +119,15 @@ pub(super) fn add(
 pub(super) fn refusal(sides: Sides<'_>, tally: &Tally) -> Result<Option<String>, CoreError> {
     let Sides { view, restore, permissions } = sides;
     let id = restore.bucket_id();
+    let is_in_place = restore.row.paths.iter().all(|path| path.to.is_empty());
+    let margin = if is_in_place { Margin::RESTORE } else { Margin::default() };
     let check = || {
         let used = usage::get(view, id, DirectoryId::ROOT)?;
         let limits = BucketQuota::new(restore.address.volume.as_str(), &restore.bucket);
-        limits.check(view, &used, &tally.bucket.applied_to(&used), Margin::default())?;
+        limits.check(view, &used, &tally.bucket.applied_to(&used), margin)?;
         for (&directory, growth) in tally.directories.iter().take(QUOTAS_MAX) {
             let used = usage::get(view, id, DirectoryId(directory))?;
-            match quota::check_directory(
-                view,
-                (id, DirectoryId(directory)),
-                &used,
-                &growth.applied_to(&used),
-                Margin::default(),
-            ) {
+            match quota::check_directory(view, (id, DirectoryId(directory)), &used, &growth.applied_to(&used), margin) {
                 // The sums of a dry run come from its client, who must not learn the path of any directory from them.
                 Err(CoreError::Rejected(error)) if permissions.is_some() => {
                     return Err(Error::new(error.code, "a directory would exceed its quota").into());

@@ -7,6 +7,7 @@
 //! An entry is renamed if it has a different name, and modified if it has different data or metadata or was replaced.
 //! It can be both. The contents of a renamed or deleted directory are not reported separately. Paths are relative to
 //! the snapshots' directory, so an entry that was moved out is reported as deleted, and one moved in as created.
+//! If a side is an [undo snapshot](super::undo), only its restored paths are compared.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,7 +20,7 @@ use ozone_kvstore::{Direction, Read};
 use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::{self as om, DiffEntry, DiffKind};
 
-use super::history::{past_row_at, row_at};
+use super::history::{directory_path, past_row_at, row_at};
 use super::moves::{Interval, Moves};
 use super::snapshot::snapshot_not_found;
 use super::snapshottable::Snapshottable;
@@ -32,7 +33,7 @@ use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow, MetaRow};
-use crate::tables::snapshot::{self, ChangeRow};
+use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::{decode, past, split_u64};
 
 /// LIMIT: directories whose paths one page remembers.
@@ -53,7 +54,8 @@ pub(crate) fn page(
     let (Snapshottable { scope, .. }, _) = Snapshottable::from_snapshot_name(view, &bucket, directory)?;
     let find = |name: &str| scope.get(view, name)?.ok_or_else(|| snapshot_not_found(address, name));
     let earlier = find(from)?;
-    let to = if request.to.is_empty() { CURRENT } else { find(&request.to)?.sequence };
+    let later = (!request.to.is_empty()).then(|| find(&request.to)).transpose()?;
+    let to = later.as_ref().map_or(CURRENT, |later| later.sequence);
     if to < earlier.sequence {
         return Err(Error::invalid(format!("snapshot `{}` is newer than `{}`", request.from, request.to)).into());
     }
@@ -65,12 +67,25 @@ pub(crate) fn page(
             find_subdirectory(view, &bucket, scope.directory, &path, interval, permissions)?
         }
     };
+    let root_path = format!("{directory}{subdirectory}");
+    let mut undos = Vec::new();
+    for undo in [&earlier].into_iter().chain(&later).filter(|it| !it.restored_paths().is_empty()) {
+        let then = directory_path(view, interval.bucket, root, undo.sequence)?;
+        let then = then.unwrap_or_else(|| format!("{}/", root_path.trim_end_matches('/')).into_bytes());
+        if !undo.shows(&then) {
+            let text =
+                format!("`{root_path}` is outside the restored paths, which are all that an undo snapshot shows");
+            return Err(Error::new(ErrorCode::SnapshotNotFound, text).into());
+        }
+        undos.push((undo, then));
+    }
     let mut diff = Diff {
         view,
         interval,
         layout: bucket.layout(),
         root,
-        root_path: format!("{directory}{subdirectory}"),
+        root_path,
+        undos,
         permissions,
         moves: Moves::new(view, interval, earlier.is_indexed),
         paths: BTreeMap::new(),
@@ -185,6 +200,8 @@ struct Diff<'a> {
     root: DirectoryId,
     /// Its current path, by which policies know the directories in it.
     root_path: String,
+    /// The sides that show only restored paths, each with the path that the directory had in it.
+    undos: Vec<(&'a SnapshotRow, Vec<u8>)>,
     permissions: Option<&'a Permissions<'a>>,
     moves: Moves<'a>,
     /// The results of [`Diff::directory_path`].
@@ -344,7 +361,14 @@ impl Diff<'_> {
     fn side(&mut self, name: &[u8], row: Option<KeyRow>, sequence: u64) -> Result<Option<Side>, CoreError> {
         let Some(row) = row else { return Ok(None) };
         let (parent, part) = self.split_name(name)?;
-        Ok(self.directory_path(parent, sequence)?.map(|path| Side { path: [&path[..], part].concat().into(), row }))
+        let Some(directory) = self.directory_path(parent, sequence)? else { return Ok(None) };
+        let is_shown = self.is_shown(&[&directory, part, if row.is_subdirectory() { b"/" } else { b"" }]);
+        Ok(is_shown.then(|| Side { path: [&directory[..], part].concat().into(), row }))
+    }
+
+    /// Returns whether both sides show the path from the root that consists of `parts`.
+    fn is_shown(&self, parts: &[&[u8]]) -> bool {
+        self.undos.iter().all(|(undo, root)| undo.shows(&[&root[..], &parts.concat()].concat()))
     }
 
     /// Splits a name in the table `key` into its directory and its path in that directory.
@@ -382,6 +406,9 @@ impl Diff<'_> {
         let mut path = Vec::new();
         for name in names.iter().rev() {
             path.extend_from_slice(split_u64(key::TABLE, name)?.1);
+            if !self.is_shown(&[&path]) {
+                return Ok(None);
+            }
             if let Some(permissions) = self.permissions
                 && let Some(row) = row_at(self.view, bucket, name, Some(sequence))?
             {
@@ -393,13 +420,14 @@ impl Diff<'_> {
     }
 }
 
-/// Clears the fields whose change is not a modification. They include the place and the class in which the data is
-/// stored, because every change of the data itself also changes `generation` or `appended`.
+/// Clears the fields whose change is not a modification. They include the place, the class and the encryption in which
+/// the data is stored, because every change of the data itself also changes `generation` or `appended`.
 pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
-    let mut meta = MetaRow { replication_chosen: 0, ..row.meta.clone().unwrap_or_default() };
+    let mut meta = MetaRow { replication_chosen: 0, encryption: None, ..row.meta.clone().unwrap_or_default() };
     meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
         meta: Some(meta),
+        length: row.object_length(),
         replication: 0,
         slices: Vec::new(),
         spilled_slices: 0,
@@ -411,7 +439,8 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         since: 0,
         rewritten: 0,
         replaced_by_user: 0,
-        deleted_during: None,
+        current_from_ms: 0,
+        current_until_ms: 0,
         implicit: false,
         lease: 0,
         last_lease: 0,
@@ -425,6 +454,7 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         expiry_day: 0,
         entries_changed_ms: 0,
         child_count: None,
+        properties: None,
         ..row.clone()
     }
 }

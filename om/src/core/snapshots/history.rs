@@ -5,6 +5,7 @@
 //! as long as a snapshot shows any row that refers to it, counting from the command that wrote the data and across
 //! later renames ([`super::holder`]).
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Direction, Read, Rows};
 
 use super::scan::SnapshotScan;
-use super::skip_pointer;
+use super::undo::Names;
+use super::{skip_pointer, undo};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
@@ -28,14 +30,21 @@ pub(crate) type AsOf = Option<u64>;
 /// An iterator over names and their rows, in name order.
 pub(crate) type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, KeyRow), CoreError>> + Send + 'a>;
 
-/// Returns the row that `name` had at `as_of`.
+/// Returns the row that `name` had at `as_of`, unless an [undo snapshot](super::undo) hides it.
 pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], as_of: AsOf) -> Result<Option<KeyRow>, CoreError> {
     let current = key::get(view, bucket, name)?;
     let Some(sequence) = as_of else { return Ok(current) };
-    if current.as_ref().is_some_and(|row| row.since() <= sequence) {
-        return Ok(current);
+    let row = match current {
+        Some(row) if row.since() <= sequence => Some(row),
+        _ => past_row_at(view, bucket, name, sequence)?.map(|(row, _)| row),
+    };
+    if row.is_some()
+        && let Some(undo) = undo::partial(view, bucket, sequence)?
+        && !undo.shows_name(view, bucket, name)?
+    {
+        return Ok(None);
     }
-    Ok(past_row_at(view, bucket, name, sequence)?.map(|(row, _)| row))
+    Ok(row)
 }
 
 /// Returns the row that `name` had at `sequence` if it has been removed since, and the command that removed it.
@@ -64,7 +73,11 @@ pub(crate) fn entries<'a>(
     as_of: AsOf,
 ) -> Result<Entries<'a>, CoreError> {
     if let Some(snapshot) = as_of {
-        return Ok(Box::new(SnapshotScan::new(view, bucket, prefix, from, snapshot)?));
+        let shown = undo::partial(view, bucket, snapshot)?.map(|undo| undo.names(view, bucket, prefix));
+        return Ok(match shown.transpose()?.flatten() {
+            Some(names) => entries_among(view, (bucket, snapshot), names, from.map(<[u8]>::to_vec)),
+            None => Box::new(SnapshotScan::new(view, bucket, prefix, from, snapshot)?),
+        });
     }
     let row_key = |name: &[u8]| key::key(bucket, name);
     let start = map_bound(from, row_key);
@@ -75,6 +88,29 @@ pub(crate) fn entries<'a>(
         Ok((row_key.slice(8..), decode::<KeyRow>(key::TABLE, value)?))
     });
     Ok(Box::new(current))
+}
+
+/// Scans a snapshot's rows that have one of `names`, beginning at `from`.
+fn entries_among<'a>(
+    view: &'a NamespaceView<'a>,
+    (bucket, snapshot): (BucketId, u64),
+    names: BTreeSet<Names>,
+    from: Bound<Vec<u8>>,
+) -> Entries<'a> {
+    let scan = move |Names { start, is_prefix }| -> Result<Entries<'a>, CoreError> {
+        let (is_due, starts_inside) = match &from {
+            Bound::Included(name) => (*name <= start, name.starts_with(&start)),
+            Bound::Excluded(name) => (*name < start, name.starts_with(&start)),
+            Bound::Unbounded => (true, false),
+        };
+        if is_prefix && (is_due || starts_inside) {
+            return Ok(Box::new(SnapshotScan::new(view, bucket, &start, as_ref(&from), snapshot)?));
+        }
+        let row = if is_due { row_at(view, bucket, &start, Some(snapshot))? } else { None };
+        Ok(Box::new(row.map(|row| Ok((start.into(), row))).into_iter()))
+    };
+    let failed = |error| -> Entries<'a> { Box::new(std::iter::once(Err(error))) };
+    Box::new(names.into_iter().flat_map(move |names| scan(names).unwrap_or_else(failed)))
 }
 
 fn map_bound<T: AsRef<[u8]>>(bound: Bound<&[u8]>, convert: impl Fn(&[u8]) -> T) -> Bound<T> {
@@ -107,8 +143,8 @@ pub(crate) struct Removal {
 enum Fate {
     /// A newer row owns its data.
     Superseded,
-    /// It keeps its data. See [`PastRow::erased_ms`].
-    Retired { erased_ms: u64 },
+    /// It keeps its data.
+    Retired,
 }
 
 impl Tx<'_> {
@@ -155,6 +191,12 @@ impl Tx<'_> {
         self.record_change(bucket, name)
     }
 
+    /// Deletes a key row, which the caller retires or supersedes. That journals only a row that a snapshot shows.
+    pub fn delete_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
+        self.batch.delete(key::TABLE, key::key(bucket, name));
+        if row.since() > self.last_snapshot(bucket)? { self.record_change(bucket, name) } else { Ok(()) }
+    }
+
     /// Makes snapshot diffs compare the rows of `name`.
     pub fn record_change(&mut self, bucket: BucketId, name: &[u8]) -> Result<(), CoreError> {
         if self.last_snapshot(bucket)? != 0 {
@@ -180,7 +222,11 @@ impl Tx<'_> {
         let snapshot = self.last_snapshot(bucket)?;
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
         // Any pointer already in the row was computed for another name or an older snapshot.
-        let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
+        let current_from_ms = self.period_start(bucket, name, row)?;
+        let value = match (&row.skip_to, row.current_from_ms, row.current_until_ms) == (&skip_to, current_from_ms, 0) {
+            true => encode(row),
+            false => encode(&KeyRow { skip_to, current_from_ms, current_until_ms: 0, ..row.clone() }),
+        };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         self.note_key(bucket, row)?;
         if let Some(directory) = row.directory_id() {
@@ -193,23 +239,13 @@ impl Tx<'_> {
 
     /// Handles the permanent removal of a row. Frees the row's data, unless the data is visible in a snapshot.
     pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, removal: Removal) -> Result<(), CoreError> {
-        let erased_ms = if row.versioned { self.stamp.now_ms } else { 0 };
-        // Snapshots from before a conversion show the same version in other rows.
-        if erased_ms != 0 && row.rewritten != 0 {
-            for entry in self.view.scan_prefix(past::TABLE, &past::prefix(bucket, name), Bound::Unbounded)? {
-                let (key, value) = entry?;
-                let past: PastRow = decode(past::TABLE, value)?;
-                if past.row.as_ref().is_some_and(|it| it.generation == row.generation) {
-                    self.batch.put(past::TABLE, key, encode(&PastRow { erased_ms, ..past }));
-                }
-            }
-        }
-        self.retire_row(bucket, (name, row), removal, erased_ms)
+        self.record_period(bucket, name, row, removal.removed == 0)?;
+        self.retire_row(bucket, (name, row), removal)
     }
 
     /// Like [`Self::retire`], for a row whose object stays, with other blocks. `removed` is that of [`Removal`].
     pub fn retire_data(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, removed: u64) -> Result<(), CoreError> {
-        self.retire_row(bucket, (name, row), Removal { removed, not_before_ms: 0 }, 0)
+        self.retire_row(bucket, (name, row), Removal { removed, not_before_ms: 0 })
     }
 
     fn retire_row(
@@ -217,17 +253,17 @@ impl Tx<'_> {
         bucket: BucketId,
         (name, row): (&[u8], &KeyRow),
         removal: Removal,
-        erased_ms: u64,
     ) -> Result<(), CoreError> {
         self.end_lease(bucket, row.lease)?;
         let Some(holder) = self.holder(bucket, name, row, removal.removed)? else {
+            self.move_charge(bucket, (row, (removal.removed == 0).then_some(name)), None)?;
             self.free_content(bucket, row, removal.not_before_ms)?;
             return self.remove_directory_location(bucket, row, removal.removed, false);
         };
         let with_directory = removal.removed != 0;
-        self.preserve_row(bucket, name, row, Fate::Retired { erased_ms }, removal.removed, with_directory)?;
+        self.preserve_row(bucket, name, row, Fate::Retired, removal.removed, with_directory)?;
         self.usage(bucket, DirectoryId::ROOT)?.add_retained(row);
-        self.hold(bucket, holder, (name, row.since()), row.replicated_bytes(), !with_directory)
+        self.hold(bucket, holder, (name, row.since()), row, !with_directory)
     }
 
     /// Prepares to replace a row with one that has the same data, and preserves the old row if it is visible in a
@@ -261,6 +297,7 @@ impl Tx<'_> {
         }
         let mut shortened = row.clone();
         let replaced = shortened.remove_last_blocks(count)?;
+        self.shorten_charge(bucket, (name, row), shortened.replicated_bytes())?;
         let snapshot = self.last_snapshot(bucket)?;
         let snapshot_slice_bound = shortened.slices.len() as u32 + 1;
         let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.snapshot_slice_bound);
@@ -278,12 +315,11 @@ impl Tx<'_> {
             removed: self.stamp.sequence,
             shares_data: true,
             replaced_slices: replaced.len() as u32,
-            erased_ms: 0,
         };
         self.put_past_row(bucket, (name, row.since()), &past, false)?;
         if let Some(owned) = past.owned_data()? {
             self.usage(bucket, DirectoryId::ROOT)?.add_retained(&owned);
-            self.hold(bucket, holder, (name, row.since()), owned.replicated_bytes(), true)?;
+            self.hold(bucket, holder, (name, row.since()), &owned, true)?;
         }
         Ok(KeyRow { since: self.stamp.sequence, snapshot_slice_bound, ..shortened })
     }
@@ -317,13 +353,13 @@ impl Tx<'_> {
             let used = usage::get(self.view, bucket, directory)?;
             preserved.entries_changed_ms = used.entries_changed_ms;
             preserved.child_count = used.child_count();
+            if crate::migrate::records_properties(self.stamp.layout) {
+                preserved.properties = Some(Box::new(past::PropertiesRow::read(self.view, bucket, directory, &used)?));
+            }
             self.preserved_directories.insert((bucket, directory));
         }
-        let (shares_data, erased_ms) = match fate {
-            Fate::Superseded => (true, 0),
-            Fate::Retired { erased_ms } => (false, erased_ms),
-        };
-        let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0, erased_ms };
+        let shares_data = matches!(fate, Fate::Superseded);
+        let past = PastRow { row: Some(preserved), removed: removed_at, shares_data, replaced_slices: 0 };
         self.put_past_row(bucket, (name, row.since()), &past, is_hidden)?;
         self.remove_directory_location(bucket, row, removed, true)?;
         Ok(())
@@ -360,6 +396,7 @@ impl Tx<'_> {
         self.batch.delete(past::TABLE, key);
         let Some(row) = &past.row else { return Ok(()) };
         if let Some(owned) = past.owned_data()? {
+            self.move_charge(bucket, (&owned, None), None)?;
             self.free_content(bucket, &owned, 0)?;
             // The bucket may have been deleted.
             if bucket::by_id(self.view, bucket)?.is_some() {
@@ -449,7 +486,7 @@ mod tests {
     fn corrupt_directory_location_fails_the_command() {
         let fixture = CoreFixture::new(1);
         let (bucket, row) = (BucketId(1), KeyRow { directory: 7, generation: 3, ..KeyRow::default() });
-        let stamp = Stamp { now_ms: 1, term: 1, sequence: 9, layout: tables::LAYOUT };
+        let stamp = Stamp { now_ms: 1, previous_ms: 0, term: 1, sequence: 9, layout: tables::LAYOUT };
         let remove = || {
             let view = fixture.view();
             let mut tx = Tx::new(&SETTINGS, &view, stamp, Default::default());

@@ -1,5 +1,6 @@
 //! Snapshots: their commands and schedules, the row history that they preserve, and scans and diffs of that history.
 
+pub(super) mod charge;
 pub(crate) mod diff;
 mod exclusive;
 pub(super) mod gap_cache;
@@ -12,6 +13,7 @@ pub(crate) mod schedule;
 pub(super) mod skip_pointer;
 pub(crate) mod snapshot;
 pub(crate) mod snapshottable;
+pub(super) mod undo;
 
 #[cfg(test)]
 mod diff_test;
@@ -21,3 +23,5 @@ mod holder_test;
 mod scan_test;
 #[cfg(test)]
 mod schedule_test;
+#[cfg(test)]
+mod undo_test;

@@ -19,15 +19,16 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, SnapshotOrigin, om_response::Op};
 
-use super::exclusive::{self, Exclusive};
+use super::exclusive::Exclusive;
 use super::history::{AsOf, directory_path};
-use super::schedule;
 use super::snapshottable::Snapshottable;
+use super::{schedule, undo};
 use crate::core::command::{Address, Caller};
 use crate::core::site::{roles::Writer, rounds};
 use crate::core::transaction::{Tx, empty_response, find_bucket};
 use crate::core::versions::version;
 use crate::core::{CoreError, Hint, NamespaceView, restore};
+use crate::migrate;
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta::{self, GlobalCounter};
@@ -195,16 +196,18 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
         let text = "a mirror takes snapshots only of the whole bucket, because its source may delete any directory";
         return Err(Error::new(ErrorCode::NotSnapshottable, text).into());
     }
-    let new = insert(tx, &mut row, &root, name, SnapshotOrigin::Manual)?;
+    let new = insert(tx, &mut row, &root, name, (SnapshotOrigin::Manual, &[]))?;
     Ok(Op::Snapshot(snapshot_info(tx.view, (address, &row, scope), full_name, &new)?))
 }
 
-/// Creates a snapshot of a whole bucket for a schedule or a restore, and returns its name, which has the time.
+/// Creates a snapshot of a bucket for a schedule or a restore, and returns its name, which has the time. If there are
+/// `restored` paths, it shows only their targets.
 pub(crate) fn create_automatic(
     tx: &mut Tx<'_>,
     mut bucket: BucketRow,
     prefix: &str,
     origin: SnapshotOrigin,
+    restored: &[om::RestorePath],
 ) -> Result<String, CoreError> {
     let root = Snapshottable::root(&bucket);
     let timed = format!("{prefix}{}", Utc::from_ms(tx.stamp.now_ms).format("%Y%m%dT%H%M%SZ"));
@@ -215,7 +218,7 @@ pub(crate) fn create_automatic(
         name = format!("{timed}-{suffix}");
         suffix += 1;
     }
-    insert(tx, &mut bucket, &root, &name, origin)?;
+    insert(tx, &mut bucket, &root, &name, (origin, restored))?;
     Ok(name)
 }
 
@@ -225,7 +228,7 @@ fn insert(
     bucket: &mut BucketRow,
     root: &Snapshottable,
     name: &str,
-    origin: SnapshotOrigin,
+    (origin, restored): (SnapshotOrigin, &[om::RestorePath]),
 ) -> Result<SnapshotRow, CoreError> {
     let scope = root.scope;
     let id = scope.bucket;
@@ -255,8 +258,9 @@ fn insert(
     let shown = usage::get(tx.view, id, scope.directory)?;
     new.bytes = Some(shown.bytes);
     new.replicated_bytes = Some(shown.replicated_bytes);
-    for scope in [scope, Scope::all(id)] {
-        tx.batch.put(snapshot::SCOPES, scope.sequence_key(new.sequence), Bytes::new());
+    undo::restrict(tx, bucket, &mut new, restored)?;
+    for key in scope.index_keys(&new) {
+        tx.batch.put(snapshot::SCOPES, key, Bytes::new());
     }
     tx.batch.put(scope.table(), scope.key(name), encode(&new));
     tx.batch.put(snapshot::NAMES, snapshot::name_key(id, new.sequence), Bytes::copy_from_slice(name.as_bytes()));
@@ -308,8 +312,9 @@ fn remove(
     tx: &mut Tx<'_>,
     mut bucket: BucketRow,
     root: &Snapshottable,
-    (name, &SnapshotRow { sequence, is_indexed, .. }): (&str, &SnapshotRow),
+    (name, row): (&str, &SnapshotRow),
 ) -> Result<(), CoreError> {
+    let SnapshotRow { sequence, is_indexed, .. } = *row;
     let scope = root.scope;
     let id = scope.bucket;
     tx.batch.delete(scope.table(), scope.key(name));
@@ -320,10 +325,11 @@ fn remove(
         UsageRow { snapshots: 1, snapshot_bytes: scope.held_bytes(tx.view, sequence)?, ..UsageRow::default() };
     root.count_snapshot(tx, |usage| usage.subtract(&counted))?;
     if is_indexed {
-        for scope in [scope, Scope::all(id)] {
-            tx.batch.delete(snapshot::SCOPES, scope.sequence_key(sequence));
+        for key in scope.index_keys(row) {
+            tx.batch.delete(snapshot::SCOPES, key);
         }
     }
+    undo::unindex(tx, id, row);
     let queued = DeletedSnapshotRow { bucket: bucket.id, sequence, is_indexed, ..Default::default() };
     tx.batch.put(snapshot::DELETED, deleted::key(tx.stamp.sequence).to_vec(), encode(&queued));
     tx.hints.push(Hint::DeletedSnapshots);
@@ -376,7 +382,8 @@ pub(crate) fn rename(
         return Err(Error::new(ErrorCode::SnapshotAlreadyExists, text).into());
     }
     let is_protected = is_protected(tx.view, &row, &found)?;
-    let found = SnapshotRow { origin: SnapshotOrigin::Manual.into(), is_protected, ..found };
+    let is_renamed_undo = found.is_undo() && migrate::limits_undo(tx.stamp.layout);
+    let found = SnapshotRow { origin: SnapshotOrigin::Manual.into(), is_protected, is_renamed_undo, ..found };
     if found.sequence > row.last_manual() {
         row.set_last_snapshots(row.last_snapshot, found.sequence);
         tx.put_bucket(&row)?;
