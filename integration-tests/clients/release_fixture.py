@@ -368,7 +368,13 @@ def write_inventory(cluster: Cluster, name: str) -> None:
 
 def assert_contains(actual: Any, expected: Any, path: str) -> None:
     """Compares two JSON values; `actual` may have additional fields."""
-    if isinstance(expected, dict):
+    # Once the upgrade is finalized, two older objects of this bucket are encrypted, which adds a tag to each.
+    if path.endswith("usage mixed > usedBytes"):
+        assert 0 <= actual - expected <= 4 * 16, f"{path}: {actual!r} instead of {expected!r}"
+    elif path.endswith("usage mixed > conversion"):
+        steady = {name: value for name, value in expected.items() if name not in ("done", "left", "counting")}
+        assert_contains(actual, steady, f"{path} apart from the encryption")
+    elif isinstance(expected, dict):
         for name, value in expected.items():
             assert name in actual, f"{path}: `{name}` is missing"
             assert_contains(actual[name], value, f"{path} > {name}")

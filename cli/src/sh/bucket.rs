@@ -97,9 +97,10 @@ pub enum Command {
     /// the objects would survive fewer failures, or if the conversion could not finish. The old copies keep their space
     /// while a backup pins them. An object keeps a replication that its storage class chose.
     Convert(ConvertArgs),
-    /// Set the KMS key with which a bucket's new keys are encrypted
+    /// Set the KMS key with which a bucket's keys are encrypted
     ///
-    /// This sets the bucket's default encryption to SSE-KMS, for every protocol. Existing keys are not changed.
+    /// This sets the bucket's default encryption to SSE-KMS, for every protocol. Existing keys that are not encrypted
+    /// get this key in the background.
     SetEncryptionKey {
         /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
@@ -345,7 +346,7 @@ impl Command {
             }
             Self::Delete { bucket, recursive } => {
                 let address = bucket.require_bucket()?;
-                recursive.confirm(&format!("bucket {bucket} and all its keys"))?;
+                recursive.confirm(&format!("bucket {bucket} with all its keys and scheduled snapshots"))?;
                 with_om(cluster, &bucket, async |connection| {
                     if recursive.is_recursive() {
                         delete::empty_bucket(&connection, &address).await?;
@@ -373,8 +374,9 @@ async fn show(connection: &Connection, output: Output, address: om::BucketAddres
     };
     let json = BucketJson::from(&info).with_encryption_key(key.as_deref()).with_conversion(work.as_ref());
     let conversion = work.iter().filter_map(work_output::describe).map(|state| ("Conversion", state));
+    let unencrypted = work.iter().filter_map(work_output::unencrypted).map(|amount| ("Unencrypted", amount));
     let obstacles = work.iter().flat_map(work_output::obstacles).map(|obstacle| ("Obstacle", obstacle));
-    Ok(output.show(&json, || describe_with(&info, key.as_deref(), conversion.chain(obstacles)))?)
+    Ok(output.show(&json, || describe_with(&info, key.as_deref(), conversion.chain(unencrypted).chain(obstacles)))?)
 }
 
 fn set_quota(cluster: &ClusterArgs, output: Output, bucket: &Address, quota: SetQuota) -> Result<()> {

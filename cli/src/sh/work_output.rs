@@ -21,6 +21,11 @@ pub fn describe(work: &om::BucketWork) -> Option<String> {
         true => format!("{} rewritten, the rest not counted yet", amount(done)),
         false => format!("{} rewritten, {at_least}{} left", amount(done), amount(left)),
     };
+    let unencrypted = progress.unencrypted.unwrap_or_default();
+    let others = om::WorkAmount {
+        keys: left.keys.saturating_sub(unencrypted.keys),
+        bytes: left.bytes.saturating_sub(unencrypted.bytes),
+    };
     match work.conversion() {
         ConversionState::Running => Some(format!("running, to {replication}; {amounts}")),
         ConversionState::Waiting => Some(format!("waiting, to {replication}; {amounts}")),
@@ -29,10 +34,17 @@ pub fn describe(work: &om::BucketWork) -> Option<String> {
             if work.conversion() == ConversionState::Cancelled { "cancelled" } else { "needed" },
             amount(unconverted)
         )),
-        _ if left.keys > 0 => Some(format!("{} to transition or re-encode", amount(left))),
+        _ if others.keys > 0 => Some(format!("{} to transition or re-encode", amount(others))),
         ConversionState::Done => Some(format!("done, to {replication}; {} rewritten", amount(done))),
         ConversionState::None | ConversionState::Cancelled => None,
     }
+}
+
+/// Describes the objects that lack the bucket's default encryption, or returns `None` if none is known.
+pub fn unencrypted(work: &om::BucketWork) -> Option<String> {
+    let progress = work.progress?;
+    let at_least = if progress.is_counting { "at least " } else { "" };
+    progress.unencrypted.filter(|it| it.keys > 0).map(|it| format!("{at_least}{}", amount(it)))
 }
 
 /// Returns one line for each cause that keeps objects from being rewritten.
@@ -66,7 +78,9 @@ pub struct WorkJson {
     failed: AmountJson,
     /// The objects with another replication than the bucket's, whether or not a conversion was started.
     unconverted: AmountJson,
-    /// Whether `left` and `unconverted` can still be too low.
+    /// The part of `left` that lacks the bucket's default encryption.
+    unencrypted: AmountJson,
+    /// Whether `left`, `unconverted` and `unencrypted` can still be too low.
     counting: bool,
     has_workers: bool,
     problems: Vec<ProblemJson>,
@@ -106,6 +120,7 @@ impl From<&om::BucketWork> for WorkJson {
             skipped: amount(progress.skipped),
             failed: amount(progress.failed),
             unconverted: amount(progress.unconverted),
+            unencrypted: amount(progress.unencrypted),
             counting: progress.is_counting,
             has_workers: work.has_workers,
             problems: work.problems.iter().map(problem).collect(),

@@ -340,6 +340,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (below, Safe, "DATA_BELOW_REPLICATION"),
     (|e| progress(e).failed = SOME_KEYS, Safe, "CONVERSION_FAILING"),
     (|e| progress(e).left = SOME_KEYS, Safe, ""),
+    (|e| progress(e).unencrypted = SOME_KEYS, Safe, "DATA_UNENCRYPTED"),
     (|e| e.work.as_mut().unwrap().stopped_jobs.push("cannot run the rules".into()), Safe, "JOB_STOPPED"),
     (|e| e.work.as_mut().unwrap().missed_snapshots.push("bucket `/v/a` is full".into()), Safe, "SNAPSHOT_MISSED"),
     (lose_workers, Safe, "CONVERSION_STALLED"),

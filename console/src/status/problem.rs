@@ -120,6 +120,7 @@ codes! {
     DataBelowReplication "DATA_BELOW_REPLICATION" Warning ACT "ozone admin status --json";
     ReplicationUnchecked "REPLICATION_UNCHECKED" Warning WAIT "ozone admin status --json";
     ConversionFailing "CONVERSION_FAILING" Warning ACT "ozone admin status --json";
+    DataUnencrypted "DATA_UNENCRYPTED" Warning ACT "ozone admin status --json";
     ConversionStalled "CONVERSION_STALLED" Warning ACT "ozone admin status --json";
     JobStopped "JOB_STOPPED" Warning ACT "ozone s3 user list";
     SnapshotMissed "SNAPSHOT_MISSED" Warning ACT "ozone admin task list";

@@ -1,5 +1,5 @@
 //! Reports the OM's work on buckets: stopped jobs, missed snapshots, conversions, and the objects that have less
-//! redundancy than their bucket asks for.
+//! redundancy than their bucket asks for, or lack its encryption.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +49,20 @@ fn missed_snapshots(causes: &[String]) -> Option<Problem> {
     })
 }
 
+/// Reports the objects that lack their bucket's default encryption. They need an admin only if the cause is in the
+/// bucket's settings, because failed attempts are a problem of their own.
+fn unencrypted(buckets: &[&BucketWork]) -> Option<Problem> {
+    let obstacles = || buckets.iter().flat_map(|work| work.problems.iter().map(move |problem| (*work, problem)));
+    let skips = || obstacles().filter(|(_, it)| it.reason() == WorkReason::Encryption && it.attempts == 0);
+    let in_settings = skips().find(|(_, problem)| problem.key.is_empty());
+    let cause = in_settings.or_else(|| skips().next()).and_then(|(work, it)| Some((name(work), it.cause.as_ref()?)));
+    let cause = cause.map(|(bucket, cause)| format!(" In {bucket}, {}.", cause.message)).unwrap_or_default();
+    (!buckets.is_empty()).then(|| {
+        let text = format!("Data is not encrypted yet: {}.{cause}", objects_in(buckets, |it| it.unencrypted));
+        Code::DataUnencrypted.with(text).informational_if(in_settings.is_none())
+    })
+}
+
 /// Reports the problems, and returns the conversions.
 pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<ConversionStatus> {
     let having = |field| summary.buckets.iter().filter(move |work| amount(work, field).keys > 0);
@@ -83,6 +97,8 @@ pub(super) fn assess(summary: &WorkSummary, problems: &mut Vec<Problem>) -> Vec<
         let text = "The OM is still checking whether all objects have the redundancy of their bucket's replication.";
         problems.push(Code::ReplicationUnchecked.with(text));
     }
+
+    problems.extend(unencrypted(&having(|it| it.unencrypted).collect::<Vec<_>>()));
 
     let failing: Vec<_> = having(|it| it.failed).collect();
     let failures = || failing.iter().flat_map(|work| &work.problems).filter(|problem| problem.attempts > 0);
@@ -145,6 +161,24 @@ mod tests {
             let [problem] = &problems[..] else { panic!("{problems:?}") };
             assert_eq!((problem.code, problem.severity), ("SNAPSHOT_MISSED", Severity::Warning));
             assert!(problem.message.contains(expected), "{}", problem.message);
+        }
+    }
+
+    #[test]
+    fn unencrypted_data_is_a_warning_only_if_it_waits_for_the_buckets_settings() {
+        for (key, severity) in [("log", Severity::Info), ("", Severity::Warning)] {
+            let (reason, cause) = (WorkReason::Encryption as i32, Some(Error::invalid("it waits").into()));
+            let unencrypted = Some(WorkAmount { keys: 2, bytes: 1 });
+            let work = BucketWork {
+                bucket: Some(BucketAddress { volume: "v".into(), bucket: "a".into() }),
+                progress: Some(WorkProgress { unencrypted, ..Default::default() }),
+                problems: vec![WorkProblem { key: key.into(), reason, cause, ..Default::default() }],
+                ..Default::default()
+            };
+            let mut problems = Vec::new();
+            assess(&WorkSummary { buckets: vec![work], has_workers: true, ..Default::default() }, &mut problems);
+            assert_eq!(problems[0].message, "Data is not encrypted yet: 2 objects in /v/a. In /v/a, it waits.");
+            assert_eq!(problems[0].severity, severity);
         }
     }
 

@@ -40,6 +40,10 @@ const SEQUENTIAL_MIN: u64 = 256 << 10;
 /// How long the rest of a file stays leased after a client has read a block to its end.
 const NEXT_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
+fn file_key(claims: &BlockClaims) -> FileKey {
+    (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content)
+}
+
 /// Opens a reader for a range of a block. Also returns the download that the caller must keep alive for the following
 /// blocks.
 async fn open(
@@ -58,8 +62,7 @@ async fn open(
     let client = gateway.fs.client();
     let ctx = gateway.block_context(claims).with_span(span);
     let address = claims.address();
-    let cache_key =
-        (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
+    let cache_key = file_key(claims);
     let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());
     let download = match running.filter(|running| running.range.start <= range.start && range.end <= running.range.end)
     {
@@ -190,18 +193,19 @@ pub(super) async fn read_block(
     // Send the response with the first data packet and the end marker with the last, so that a small read wakes the
     // client only once.
     let mut unsent_response = Bytes::from(prost::Message::encode_length_delimited_to_vec(&response));
-    let mut opened_at = offset;
+    let mut reopened_at = None;
     loop {
         wait_for_client(connection, &mut flow, &mut reader).await?;
         let (mut chunk, crcs) = match reader.next_summed().await {
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
-            // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
-            Err(error) if error.code == ErrorCode::KeyChanged && position > opened_at => {
+            // The reader's locations are outdated, and the file may have been renamed or encrypted since their lookup.
+            Err(error) if error.code == ErrorCode::KeyChanged && reopened_at != Some(position) => {
                 let claims = gateway.verify_block_token(&block, &connection.handle).map_err(io::Error::other)?;
+                gateway.forget_locations(&file_key(&claims));
                 let reopened = open(gateway, &claims, Some(position..offset + len), &span).await;
                 (reader, download) = reopened.map_err(io::Error::other)?;
-                opened_at = position;
+                reopened_at = Some(position);
                 continue;
             }
             Err(error) => {

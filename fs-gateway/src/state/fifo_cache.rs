@@ -30,6 +30,11 @@ impl<K: Clone + Eq + Hash, V: Clone> FifoCache<K, V> {
         }
     }
 
+    /// Removes the value of `key`.
+    pub fn remove(&self, key: &K) {
+        self.0.lock().pop(key);
+    }
+
     /// Returns the value of `key`, after inserting the result of `value` if the key is absent.
     pub fn get_or_put(&self, key: &K, value: impl FnOnce() -> V) -> V {
         let mut entries = self.0.lock();

@@ -260,6 +260,11 @@ impl Gateway {
         self.location_cache.get(key)
     }
 
+    /// Drops the cached block locations of a file.
+    pub fn forget_locations(&self, key: &FileKey) {
+        self.location_cache.remove(key);
+    }
+
     /// Caches the block locations of a file, unless the file has too many blocks.
     pub fn cache_locations(&self, key: FileKey, found: Arc<KeyFound>) {
         if found.blocks.len().max(found.segments.len()) <= CACHED_BLOCKS_MAX {

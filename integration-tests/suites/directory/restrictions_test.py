@@ -66,7 +66,8 @@ def encrypt(testbed, bucket):
 
 def encrypted_bucket(testbed, name):
     testbed.ozone("sh", "bucket", "create", "--layout=FSO", f"/s3v/{name}")
-    testbed.admin.write(name, "plain", DATA)
+    # An object without any encryption would get the bucket's key in the background.
+    testbed.admin.client.put_object(Bucket=name, Key="plain", Body=DATA, ServerSideEncryption="AES256")
     encrypt(testbed, name)
     testbed.admin.write(name, "pay", DATA)
 

@@ -8,7 +8,7 @@ use ozone_client::fs::{Creation, FileSystem};
 use ozone_client::proto::om::v1 as om;
 use ozone_client::{CallContext, Client, FileWriter, KeyReader};
 use ozone_common::ErrorCode;
-use ozone_integration_tests::{Cluster, Random};
+use ozone_integration_tests::{Cluster, Random, eventually};
 
 use crate::encryption::{content, files_with_plaintext};
 use crate::repair::ok;
@@ -202,6 +202,40 @@ async fn reader_survives_a_merge(fs: &FileSystem) {
     fs.append(&ctx(), &path).await.unwrap().close().await.unwrap();
     assert_eq!((found.segments.len(), fs.locate(&ctx(), &path, 0, 0).await.unwrap().segments.len()), (8, 1));
     assert!([first.to_vec(), read_to_end(reader).await].concat() == data);
+}
+
+/// The background encryption keeps a file's generation, but changes all its stored bytes.
+#[test]
+fn reader_of_the_plaintext_survives_the_encryption() {
+    let cluster = Cluster::single();
+    ok(&cluster, &format!("sh bucket create {DIRECTORY} --layout fso --inline never"));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let data = content(160_000);
+    let (fs, path, reader, first) = runtime.block_on(async {
+        let fs = FileSystem::new(crate::native::connect(&cluster), Root::Volumes);
+        let path = fs.find(&format!("{DIRECTORY}/old")).unwrap();
+        let mut writer = fs.create(&ctx(), &path, CREATION).await.unwrap();
+        for record in data.chunks(20_000) {
+            writer.write(record.to_vec().into()).await.unwrap();
+            writer.sync().await.unwrap();
+        }
+        writer.close().await.unwrap();
+        let mut found = fs.locate(&ctx(), &path, 0, 0).await.unwrap();
+        // Make the last token expire, which forces the lookup. The read lease still has a valid one.
+        let last = found.blocks.last_mut().unwrap();
+        last.lease_token = last.token.clone();
+        last.token.as_mut().unwrap().expires_ms = 0;
+        let mut reader = fs.client().reader(&ctx(), &address(), &found, 0..160_000).unwrap();
+        let first = reader.next().await.unwrap().unwrap();
+        set_default_encryption(fs.client(), true).await;
+        (fs, path, reader, first)
+    });
+    let segments = || runtime.block_on(fs.locate(&ctx(), &path, 0, 0)).unwrap().segments;
+    eventually("the file is encrypted", || segments().pop());
+    runtime.block_on(async {
+        assert!([first.to_vec(), read_to_end(reader).await].concat() == data);
+        assert!(read(&fs, &path, 0, None).await == data);
+    });
 }
 
 #[test]

@@ -133,6 +133,7 @@ fn set_gauges(summary: &om::WorkSummary) {
         ("failed", total.failed),
         ("below", total.below),
         ("fallback", total.fallback),
+        ("unencrypted", total.unencrypted),
     ] {
         let om::WorkAmount { keys, bytes } = amount.unwrap_or_default();
         gauge!("ozone_om_work_keys", "state" => state).set(keys as f64);

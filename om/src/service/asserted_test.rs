@@ -116,7 +116,8 @@ async fn only_an_owner_replaces_the_bytes_of_a_key_with_tags() {
             let om::CommitKey { bucket, key, blocks, grants, .. } = lake.in_block(user, "k", 3).await;
             let op = if way == "rewrite" {
                 let om::KeyInfo { generation, replication, .. } = lake.find("k").await.info.unwrap();
-                Op::RewriteKey(om::RewriteKey { bucket, key, generation, replication, blocks, grants, work: None })
+                let rest = om::RewriteKey::default();
+                Op::RewriteKey(om::RewriteKey { bucket, key, generation, replication, blocks, grants, ..rest })
             } else {
                 let mode = om::OpenMode::Append as i32;
                 let open =

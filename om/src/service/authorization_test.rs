@@ -104,6 +104,8 @@ pub(super) fn all_operations() -> Vec<Op> {
     operations.push(Op::SetSnapshotSchedule(Default::default()));
     let work = Some(Default::default());
     operations.push(Op::RewriteKey(ozone_proto::om::v1::RewriteKey { work, ..Default::default() }));
+    let work = Some(Default::default());
+    operations.push(Op::IssueSegmentKeys(ozone_proto::om::v1::IssueSegmentKeys { work, ..Default::default() }));
     operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
     operations.push(Op::PutRemote(ozone_proto::om::v1::PutRemote { dry_run: true, ..Default::default() }));
     let step = Some(ozone_proto::om::v1::apply_mirror::Step::Finish(Default::default()));
@@ -185,7 +187,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("WwXKJ", "VerifyLogin GetLoginMethods"),
     ("SAWwXKJ", "PasswordLogin"),
     ("FNKJ", "LookupToken SetWriteStream GetWriteStream PollWriteStreams"),
-    ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork"),
+    ("SAFNKJ", "LookupBucket DescribeUser LeaseWork LookupWork ReportWork RewriteWork IssueWorkKeys"),
 ];
 
 #[tokio::test]

@@ -24,6 +24,7 @@ use crate::core::access::policy::Scope;
 use crate::core::command::Address;
 use crate::core::encryption::{self, SEGMENTS_MAX};
 use crate::core::files::file;
+use crate::core::work::encryption::{KeyRequest, check_wanted, key_request};
 use crate::core::{CoreError, find_bucket};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -105,14 +106,18 @@ impl<L: Log> EncryptionService<L> {
         purpose: (Scope, ServiceAction),
         encryption: &om::Encryption,
     ) -> Result<DataKey, Error> {
-        let user = &context.identity.user;
+        if encryption.kind == SSE_KMS {
+            self.check_key_use(context, purpose, &encryption.key).await?;
+        }
+        self.unwrap_for(&context.identity.user, encryption).await
+    }
+
+    /// Unwraps a data key for a user whose policies allow it.
+    async fn unwrap_for(&self, user: &str, encryption: &om::Encryption) -> Result<DataKey, Error> {
         let unsupported = |text: &str| Err(Error::new(ErrorCode::NotSupported, text));
         match encryption.kind {
             SSE_S3 => cluster_key::unwrap(&self.access.key_ring, encryption),
-            SSE_KMS => {
-                self.check_key_use(context, purpose, &encryption.key).await?;
-                self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error)
-            }
+            SSE_KMS => self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error),
             SSE_C => unsupported("the key is encrypted with SSE-C: it can be read only over S3, with its customer key"),
             _ => unsupported("the key has a kind of encryption that this OM does not know"),
         }
@@ -125,21 +130,50 @@ impl<L: Log> EncryptionService<L> {
         address: &Address,
         default: Bytes,
     ) -> Result<(DataKey, om::Encryption), Error> {
-        let user = &context.identity.user;
-        let invalid = || Error::invalid("the bucket's default encryption is malformed; set it again");
-        let om::DefaultEncryption { algorithm, key, bucket_key, .. } =
-            om::DefaultEncryption::decode(default).map_err(|_| invalid())?;
-        match algorithm.as_str() {
-            "AES256" => cluster_key::generate(&self.access.key_ring, &*self.shared.env.rng),
-            "aws:kms" => {
-                let key = if key.is_empty() { DEFAULT_KEY.to_owned() } else { key };
-                self.check_key_use(context, writing(address), &key).await?;
-                let (data_key, wrapped) = self.kms()?.generate_key(user, &key).await.map_err(kms_error)?;
-                let bucket_key = bucket_key == Some(true);
+        let default = om::DefaultEncryption::decode(default).map_err(|_| encryption::malformed_default())?;
+        if let Some(key) = encryption::kms_key(&default) {
+            self.check_key_use(context, writing(address), key).await?;
+        }
+        self.generate_for(&context.identity.user, &default).await
+    }
+
+    /// Generates a data key for a user whose policies allow it.
+    async fn generate_for(
+        &self,
+        user: &str,
+        default: &om::DefaultEncryption,
+    ) -> Result<(DataKey, om::Encryption), Error> {
+        match encryption::kms_key(default) {
+            Some(key) => {
+                let (data_key, wrapped) = self.kms()?.generate_key(user, key).await.map_err(kms_error)?;
+                let (key, bucket_key) = (key.to_owned(), default.bucket_key == Some(true));
                 Ok((data_key, om::Encryption { kind: SSE_KMS, key, wrapped, bucket_key, ..Default::default() }))
             }
-            _ => Err(invalid()),
+            None if default.algorithm == "AES256" => {
+                cluster_key::generate(&self.access.key_ring, &*self.shared.env.rng)
+            }
+            None => Err(encryption::malformed_default()),
         }
+    }
+
+    /// Returns the data key with which a worker encrypts a leased object: a new one, or that of its `earlier` parts.
+    async fn work_data_key(
+        &self,
+        id: om::WorkId,
+        earlier: Option<om::Encryption>,
+    ) -> Result<(DataKey, om::Encryption), Error> {
+        let expiry_ms = self.shared.time().expiry_ms;
+        let read = self.shared.read_blocking(move |view| key_request(view, &id, expiry_ms));
+        let KeyRequest { address, wanted, author } = read.await?;
+        if let Some((author, key)) = author.as_ref().zip(encryption::kms_key(&wanted)) {
+            let failure = "cannot encrypt with the permissions of the user who set the bucket's default encryption";
+            self.access.check_key_author(author, address, key).await.map_err(|error| error.context(failure))?;
+        }
+        let user = author.map(|author| author.user).unwrap_or_default();
+        let Some(earlier) = earlier else { return self.generate_for(&user, &wanted).await };
+        convert::check_encryption(&earlier)?;
+        check_wanted(&wanted, &earlier.clone().into())?;
+        Ok((self.unwrap_for(&user, &earlier).await?, earlier))
     }
 
     /// Checks that the KMS has a master key. Whether `user` may use it is the KMS's own matter.
@@ -179,14 +213,15 @@ impl<L: Log> EncryptionService<L> {
         context: &Context<'_>,
         request: om::IssueSegmentKeys,
     ) -> Result<Bytes, Error> {
-        let om::IssueSegmentKeys { bucket, lease, encryption, count } = request;
+        let om::IssueSegmentKeys { bucket, lease, encryption, count, work } = request;
         let address = convert::address(bucket)?;
         let target = &address.clone();
         if count > ISSUED_KEYS_MAX {
             return Err(Error::invalid(format!("request for {count} keys exceeds the maximum of {ISSUED_KEYS_MAX}")));
         }
-        let key = match (lease, encryption) {
-            (0, None) => {
+        let key = match (lease, encryption, work) {
+            (_, earlier, Some(id)) => Some(Box::pin(self.work_data_key(id, earlier)).await?),
+            (0, None, None) => {
                 let read = self
                     .shared
                     .read_blocking(move |view| encryption::bucket_default(view, &find_bucket(view, &address)?));
@@ -195,7 +230,7 @@ impl<L: Log> EncryptionService<L> {
                     None => None,
                 }
             }
-            (0, Some(encryption)) => {
+            (0, Some(encryption), None) => {
                 convert::check_encryption(&encryption)?;
                 Some((self.unwrap_data_key(context, writing(target), &encryption).await?, encryption))
             }

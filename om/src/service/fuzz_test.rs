@@ -19,7 +19,7 @@ pub(super) fn samples() -> Vec<Op> {
     let hourly = om::snapshot_schedule::Tier { interval_ms: 3_600_000, keep: 24 };
     let hourly = om::SnapshotSchedule { tiers: vec![hourly], is_protected: false };
     let paths = vec![om::RestorePath { path: key.clone(), to: "old.jpg".into(), ..Default::default() }];
-    let restore = om::StartRestore { bucket: address(), snapshot: "friday".into(), as_of_ms: 0, paths };
+    let restore = om::StartRestore { bucket: address(), snapshot: "friday".into(), paths, ..Default::default() };
     let meta = om::ObjectMeta {
         etag_md5: vec![7; 16].into(),
         etag_parts: 2,
@@ -107,7 +107,7 @@ pub(super) fn samples() -> Vec<Op> {
             replication: "RATIS/THREE".into(),
             blocks: vec![block],
             grants: vec![1],
-            work: None,
+            ..Default::default()
         }),
         Op::StartConversion(om::StartConversion { bucket: address(), replication: "ONE".into(), copy_retained: true }),
         Op::CancelConversion(om::CancelConversion { bucket: address() }),
@@ -139,7 +139,7 @@ pub(super) fn samples() -> Vec<Op> {
             step: Some(om::apply_mirror::Step::Page(om::MirrorPage::default())),
             ..Default::default()
         })),
-        Op::LeaseWork(om::LeaseWork { limit: 8, bytes_max: 1 << 20 }),
+        Op::LeaseWork(om::LeaseWork { limit: 8, bytes_max: 1 << 20, can_encrypt: true }),
         Op::LookupWork(om::LookupWork { id: Some(work.clone()) }),
         Op::RewriteKey(om::RewriteKey { generation: 3, work: Some(work.clone()), ..Default::default() }),
         Op::ReportWork(om::ReportWork {

@@ -127,6 +127,20 @@ impl<L: Log> AccessService<L> {
         check.await.map_err(|error| error.context(failure))
     }
 
+    /// Checks that the author of a bucket's default encryption may write and read objects with its KMS key.
+    pub(super) async fn check_key_author(&self, author: &Author, address: Address, key: &str) -> Result<(), Error> {
+        if author.is_admin {
+            return Ok(());
+        }
+        let rights = self.author_rights(author).await?;
+        let key = key.to_owned();
+        let check = self.shared.read_blocking(move |view| {
+            let check = |action| rights.check_key(view, Scope::Bucket(address.clone()), action, &key);
+            check(ServiceAction::GenerateDataKey).and_then(|()| check(ServiceAction::Decrypt))
+        });
+        check.await
+    }
+
     /// Refuses a setting whose work the caller may not do.
     pub(super) async fn check_new_job(
         &self,

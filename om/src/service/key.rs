@@ -27,6 +27,7 @@ use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
 use crate::prepare::commit::{Description, Purpose};
 use crate::prepare::convert;
+use crate::tables::key::EncryptionRow;
 
 /// Maximum number of parts that a lookup reads on a runtime thread. More are read on a blocking thread.
 const NONBLOCKING_PARTS_MAX: usize = 64;
@@ -324,9 +325,18 @@ impl<L: Log> KeyService<L> {
         request: om::RewriteKey,
     ) -> Result<Bytes, Error> {
         let length = request.blocks.iter().fold(0u64, |sum, block| sum.saturating_add(block.length));
+        let encryption = match request.encryption {
+            Some(encryption) => {
+                convert::check_encryption(&encryption)?;
+                let segments = self.encryption.checked_segments(request.segments, length)?;
+                Some(EncryptionRow { segments, ..encryption.into() })
+            }
+            None => None,
+        };
         let rewrite = RewriteWork {
             holder: context.identity.client,
             id,
+            encryption,
             generation: request.generation,
             replication: Replication::parse_requested(&request.replication)?,
             blocks: request.blocks,

@@ -11,7 +11,7 @@ use crate::prepare::operations::{Action, Resource, classify};
 
 /// The operations that name a bucket but access nothing for a user: a gateway's own work, the policy tester, and the
 /// administration of sites.
-const EXEMPT: [Action; 10] = [
+const EXEMPT: [Action; 11] = [
     Action::BindRanger,
     Action::CheckAccessLog,
     Action::ReportAccessLog,
@@ -21,6 +21,7 @@ const EXEMPT: [Action; 10] = [
     Action::LookupBucket,
     Action::GetWriteStream,
     Action::RewriteWork,
+    Action::IssueWorkKeys,
     Action::ExplainAccess,
 ];
 

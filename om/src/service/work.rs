@@ -262,6 +262,7 @@ impl<L: Log> WorkService<L> {
             first_bucket: BucketId(leases.next_bucket),
             leased: leases.rows.keys().cloned().collect(),
             paused: leases.paused.keys().copied().collect(),
+            can_encrypt: request.can_encrypt,
             now_ms,
             expiry_ms,
         };
@@ -352,9 +353,9 @@ impl<L: Log> WorkService<L> {
             let generation = details.info.generation;
             let blocks = Vec::new();
             let grants = Vec::new();
-            let commit = WorkCommand::Rewrite(RewriteWork { holder, id, generation, replication, blocks, grants });
+            let copy = RewriteWork { holder, id, encryption: None, generation, replication, blocks, grants };
             let uncached = NamespaceView::uncached(view).with_limits(view.limits);
-            let request = CommandRequest::of_cluster(Command::Work(commit));
+            let request = CommandRequest::of_cluster(Command::Work(WorkCommand::Rewrite(copy)));
             check_commit(&settings, &uncached, dry_run_stamp(time.expiry_ms), request)?;
             Ok(details)
         });

@@ -51,7 +51,7 @@ async fn converting(replication: &str) -> ServiceFixture {
 }
 
 async fn lease(fixture: &ServiceFixture, number: u8, limit: u32) -> Vec<om::WorkItem> {
-    match call(fixture, worker(number), Op::LeaseWork(om::LeaseWork { limit, bytes_max: 0 })).await {
+    match call(fixture, worker(number), Op::LeaseWork(om::LeaseWork { limit, ..Default::default() })).await {
         Ok(Reply::WorkLeased(leased)) => leased.items,
         other => panic!("{other:?}"),
     }
@@ -87,7 +87,7 @@ async fn a_follower_redirects_the_calls_that_use_the_leaders_memory() {
     let fixture = converting("ONE").await;
     fixture.om.shared.log.is_leader.store(false, Ordering::SeqCst);
     for (peer, op) in [
-        (worker(1), Op::LeaseWork(om::LeaseWork { limit: 1, bytes_max: 0 })),
+        (worker(1), Op::LeaseWork(om::LeaseWork { limit: 1, ..Default::default() })),
         (worker(1), Op::ReportWork(om::ReportWork::default())),
         (client(2, "root"), Op::GetBucketWork(om::GetBucketWork { bucket: address() })),
         (client(2, "root"), Op::GetWorkSummary(om::GetWorkSummary {})),
@@ -257,7 +257,7 @@ async fn workers_share_the_free_space() {
 async fn invalid_requests_are_refused() {
     let fixture = converting("ONE").await;
     let cancel = Op::CancelConversion(om::CancelConversion { bucket: address() });
-    let lease = |limit| Op::LeaseWork(om::LeaseWork { limit, bytes_max: 0 });
+    let lease = |limit| Op::LeaseWork(om::LeaseWork { limit, ..Default::default() });
     let report = Op::ReportWork(om::ReportWork { running: vec![Default::default(); 257], results: Vec::new() });
     let lookup = Op::LookupWork(om::LookupWork { id: Some(om::WorkId { row: "junk".into(), sequence: 1 }) });
     let rules = |transitions: &[(&str, &str)]| {

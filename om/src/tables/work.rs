@@ -45,7 +45,7 @@ pub enum Lane {
     Skipped = b's',
 }
 
-/// The work on one subject. Tags 1–12 in use.
+/// The work on one subject. Tags 1–13 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct WorkRow {
     /// Sequence number of the command that last wrote the row. An acknowledgment for another one has no effect.
@@ -84,6 +84,9 @@ pub struct WorkRow {
     /// For [`SEND`], whether the destination may show further erased versions, whose times are unknown.
     #[prost(bool, tag = "12")]
     pub hides_surplus: bool,
+    /// Whether the row is counted in [`StateRow::queued_encryptions`].
+    #[prost(bool, tag = "13")]
+    pub is_encryption: bool,
 }
 
 /// An error. Tags 1–2 in use.
@@ -137,6 +140,11 @@ impl Amount {
         Self { keys: 1, bytes: length }
     }
 
+    /// Applies `change` to a counter that is not stored while it is zero, as earlier layout versions need it.
+    pub fn change_optional(counter: &mut Option<Self>, change: fn(Self, Self) -> Self, amount: Self) {
+        *counter = Some(change(counter.unwrap_or_default(), amount)).filter(|it| *it != Self::default());
+    }
+
     /// Returns the sum of two amounts.
     pub const fn plus(self, other: Self) -> Self {
         Self { keys: self.keys.saturating_add(other.keys), bytes: self.bytes.saturating_add(other.bytes) }
@@ -149,7 +157,7 @@ impl Amount {
 }
 
 /// The state of one kind of work in one bucket. A cursor is the last subject that a pass has visited: it is empty at
-/// the start of the pass, and absent after its end. Tags 1–18 in use.
+/// the start of the pass, and absent after its end. Tags 1–20 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct StateRow {
     /// The rows in [`Lane::Ready`].
@@ -164,13 +172,13 @@ pub struct StateRow {
     /// The work that was finished since the last conversion started.
     #[prost(message, required, tag = "4")]
     pub done: Amount,
-    /// The cursor of the pass that queues the objects of a conversion.
+    /// The cursor of the pass that queues the objects to convert or to encrypt.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub queue_cursor: Option<Bytes>,
     /// The cursor of the pass that evaluates the queued rows again.
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub review_cursor: Option<Bytes>,
-    /// The cursor of the pass that counts objects. The next three fields cover exactly the objects up to it.
+    /// The cursor of the pass that counts objects. The counters of objects cover exactly those up to it.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub count_cursor: Option<Bytes>,
     /// The objects that a conversion would rewrite.
@@ -206,6 +214,12 @@ pub struct StateRow {
     /// Whether an admin started the last conversion.
     #[prost(bool, tag = "18")]
     pub is_admins: bool,
+    /// The objects that are not encrypted, although the bucket has a default encryption. Absent if there are none.
+    #[prost(message, optional, tag = "19")]
+    pub unencrypted: Option<Amount>,
+    /// The rows of all lanes that were queued for such objects, unless they count as conversions.
+    #[prost(message, optional, tag = "20")]
+    pub queued_encryptions: Option<Amount>,
 }
 
 impl StateRow {
@@ -221,7 +235,8 @@ impl StateRow {
 
     /// Returns whether the removal of a key can affect the bucket's rows or counters.
     pub const fn has_work(&self) -> bool {
-        self.has_passes() || self.queued().keys != 0 || self.unconverted.keys != 0 || self.fallback.keys != 0
+        let has_counted = self.unconverted.keys != 0 || self.fallback.keys != 0 || self.unencrypted.is_some();
+        self.has_passes() || self.queued().keys != 0 || has_counted
     }
 
     /// Applies `change`, which is [`Amount::plus`] or [`Amount::minus`], to the counters that include `row`.
@@ -234,6 +249,9 @@ impl StateRow {
         *lane = change(*lane, Amount::of(row.length));
         if row.is_conversion {
             self.queued_conversions = change(self.queued_conversions, Amount::of(row.length));
+        }
+        if row.is_encryption {
+            Amount::change_optional(&mut self.queued_encryptions, change, Amount::of(row.length));
         }
     }
 }

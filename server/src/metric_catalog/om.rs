@@ -17,8 +17,8 @@ pub(super) const OM: &[Metric] = &[
     gauge("ozone_om_snapshots_missed", "Buckets that lack a scheduled snapshot; 0 on a follower."),
     gauge(
         "ozone_om_work_keys",
-        "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, or have \
-         `fallback` blocks; 0 on a follower.",
+        "Objects that are `left` to rewrite, `skipped`, `failed`, `below` their bucket's replication, \
+         `unencrypted` despite its default encryption, or have `fallback` blocks; 0 on a follower.",
     )
     .by(&["state"]),
     gauge("ozone_om_work_bytes", "Bytes of those objects, before replication; 0 on a follower.").by(&["state"]),

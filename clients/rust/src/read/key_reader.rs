@@ -636,6 +636,7 @@ impl KeyReader {
             omit_keys: true,
             only_range: true,
             is_stored_range: true,
+            reads_ciphertext: self.last_segment.is_some(),
             ..LookupKey::default()
         };
         // Before the first byte the caller can start again with the key's new content.

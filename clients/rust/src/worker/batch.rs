@@ -91,11 +91,11 @@ impl<'a> Batch<'a> {
         let replication: Replication = item.replication.parse()?;
         self.pacer.before_object(item.length).await;
         let lookup = om::LookupWork { id: item.id.clone() };
-        let found = as_stored(client.lookup_work(&context(), lookup.clone()).await?);
-        let work = Some((&lookup, self.pacer));
+        let found = as_stored(client.lookup_work(&context(), lookup).await?);
+        let work = Some((item, self.pacer));
         let (request, _holds) = client.copy_stored(&context(), &address, &found, replication, work).await?;
         let ctx = context().renewed(client.inner.tuning.step_timeout.duration());
-        client.commit_rewrite(&ctx, om::RewriteKey { work: item.id.clone(), ..request }).await.map(drop)
+        client.commit_rewrite(&ctx, request).await.map(drop)
     }
 
     /// Renews the leases of the running objects, and ends the others. If the call fails or is dropped, the next one

@@ -64,7 +64,7 @@ pub async fn run_listed(
     let task = tasks.add("conversion of objects", &client.inner.env.clock);
     let pacer = Pacer::new(Box::new(bandwidth));
     let mut backoff = Backoff::new(BACKOFF);
-    let request = om::LeaseWork { limit: BATCH_ITEMS, bytes_max: BATCH_BYTES };
+    let request = om::LeaseWork { limit: BATCH_ITEMS, bytes_max: BATCH_BYTES, can_encrypt: true };
     while let Some(leased) = shutdown.run_until_cancelled(client.lease_work(&context(), request)).await {
         let retry_after_ms = leased.as_ref().err().and_then(|error| error.retry_after_ms);
         let pause = match task.record(leased) {

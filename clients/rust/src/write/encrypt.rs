@@ -37,12 +37,17 @@ impl Content {
         }
     }
 
+    /// Returns the encryption, if the writer encrypted the bytes.
+    pub fn encryption(&self) -> Option<&om::Encryption> {
+        if let Self::Encrypted(encryption, _) = self { Some(encryption) } else { None }
+    }
+
     /// Describes the content in the request that commits it.
     pub fn describe(&self, request: &mut om::CommitKey) {
         request.segments = self.segments().to_vec();
         request.is_plaintext = matches!(self, Self::Plaintext);
-        if let Self::Encrypted(encryption, _) = self {
-            request.meta.get_or_insert_default().encryption = Some((**encryption).clone());
+        if let Some(encryption) = self.encryption() {
+            request.meta.get_or_insert_default().encryption = Some(encryption.clone());
         }
     }
 }
@@ -74,7 +79,14 @@ impl Cipher {
     }
 
     fn pending(bucket: &BucketInfo, encryption: Option<om::Encryption>) -> Self {
-        Self::Pending(Box::new(om::IssueSegmentKeys { bucket: bucket.address.clone(), lease: 0, encryption, count: 1 }))
+        let bucket = bucket.address.clone();
+        Self::Pending(Box::new(om::IssueSegmentKeys { bucket, encryption, count: 1, ..Default::default() }))
+    }
+
+    /// Returns the state for a segment of a leased object. `encryption` is that of its earlier segments, if any.
+    pub fn for_work(item: &om::WorkItem, encryption: Option<om::Encryption>) -> Self {
+        let (bucket, work) = (item.bucket.clone(), item.id.clone());
+        Self::Pending(Box::new(om::IssueSegmentKeys { bucket, lease: 0, encryption, count: 1, work }))
     }
 
     /// Takes one of the OM's keys, unless the OM says that the data is not to be encrypted.
@@ -155,7 +167,7 @@ impl FileKeys {
         if self.is_encrypted && self.unused.segments.is_empty() {
             let bucket = bucket.address.clone();
             let lease = self.lease;
-            let request = om::IssueSegmentKeys { bucket, lease, encryption: None, count: KEYS_PER_REQUEST };
+            let request = om::IssueSegmentKeys { bucket, lease, count: KEYS_PER_REQUEST, ..Default::default() };
             self.unused = Box::pin(client.issue_segment_keys(ctx, request)).await?;
             self.is_encrypted = self.unused.encryption.is_some();
         }

@@ -49,7 +49,7 @@ pub struct KeyWriter {
     is_continuation: bool,
     /// Whether a block is written as replicas if too few datanodes are available for its shards.
     pub(super) allows_fallback: bool,
-    cipher: Cipher,
+    pub(super) cipher: Cipher,
     /// The number of bytes to store, after encryption.
     length: u64,
     /// The first bytes, which are buffered until they exceed the size of one frame.

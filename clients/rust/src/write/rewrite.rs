@@ -1,4 +1,4 @@
-//! Changes the replication of an existing key by copying its stored bytes to new blocks.
+//! Changes the replication of an existing key, or encrypts it, by copying its stored bytes to new blocks.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use ozone_proto::common::v1::Durability;
 use ozone_proto::om::v1 as om;
 use tokio::time::Instant;
 
+use super::encrypt::Cipher;
 use super::{Hold, Written};
 use crate::client::Client;
 use crate::context::CallContext;
@@ -86,23 +87,26 @@ impl Client {
     /// and the holds to keep until that commit returns.
     ///
     /// A copy for leased `work` is paced. It fails if it cannot write shards, because replicas would only be
-    /// queued for another rewrite.
+    /// queued for another rewrite. It encrypts the bytes if that is the reason for the work.
     pub(crate) async fn copy_stored(
         &self,
         ctx: &CallContext,
         address: &om::BucketAddress,
         found: &om::KeyFound,
         replication: Replication,
-        work: Option<(&om::LookupWork, &Pacer)>,
+        work: Option<(&om::WorkItem, &Pacer)>,
     ) -> Result<(om::RewriteKey, Vec<Hold>), Error> {
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         let step_context = || ctx.renewed(self.inner.tuning.step_timeout.duration());
         let mut reader = self.reader(ctx, address, found, 0..info.length)?;
-        if let Some((lookup, _)) = work {
+        if let Some((item, _)) = work {
             reader.set_window(PACED_WINDOW);
-            reader.set_work(lookup.clone());
+            reader.set_work(om::LookupWork { id: item.id.clone() });
         }
         let pacer = || work.map(|(_, pacer)| pacer).filter(|pacer| pacer.has_limit());
+        let to_encrypt = work.map(|(item, _)| item).filter(|item| item.reason() == om::WorkReason::Encryption);
+        let mut encryption = None;
+        let mut copied_crc32c = 0;
         let mut source = Source { reader, unread: Bytes::new() };
         // Each part gets its own blocks.
         let mut copies: Vec<Written> = Vec::new();
@@ -110,10 +114,17 @@ impl Client {
             // The old blocks have reached the disks even if the bucket acknowledges writes from memory.
             let mut writer = self.continuing_writer(&step_context(), replication, Durability::Disk);
             writer.allows_fallback = work.is_none();
+            if let Some(item) = to_encrypt {
+                writer.cipher = Cipher::for_work(item, encryption.take());
+            }
+            let mut plaintext_crc32c = 0;
             while writer.length() < length {
                 let started = Instant::now();
                 let bytes = source.next(length - writer.length()).await?;
                 let count = bytes.len();
+                if to_encrypt.is_some() {
+                    plaintext_crc32c = crc32c_combine(plaintext_crc32c, crc32c(&bytes), count as u64);
+                }
                 writer.write(bytes).await?;
                 if let Some(pacer) = pacer() {
                     // The step includes the write. A full window would reach the disks as one burst.
@@ -123,13 +134,17 @@ impl Client {
             }
             writer.renew(&step_context());
             let started = Instant::now();
-            copies.push(writer.finish().await?);
+            let copy = writer.finish().await?;
+            encryption = copy.hold.content.encryption().cloned();
+            let part_crc32c = if to_encrypt.is_some() { plaintext_crc32c } else { copy.crc32c };
+            copied_crc32c = crc32c_combine(copied_crc32c, part_crc32c, copy.length);
+            copies.push(copy);
             if let Some(pacer) = pacer() {
                 pacer.after_step(0, started.elapsed()).await;
             }
         }
         // The old blocks may be the only copy, so verify the new ones from end to end before they replace them.
-        if copies.iter().fold(0, |sum, copy| crc32c_combine(sum, copy.crc32c, copy.length)) != stored_crc32c(found) {
+        if copied_crc32c != stored_crc32c(found) {
             return Err(Error::new(
                 ErrorCode::ChecksumMismatch,
                 "rewrite failed: the copy does not have the key's checksum",
@@ -144,7 +159,9 @@ impl Client {
             replication: replication.to_string(),
             blocks: copies.iter().flat_map(|copy| copy.blocks.iter().copied()).collect(),
             grants: grants.into_iter().collect(),
-            work: None,
+            work: work.and_then(|(item, _)| item.id.clone()),
+            encryption,
+            segments: copies.iter().flat_map(|copy| copy.hold.content.segments()).cloned().collect(),
         };
         Ok((request, copies.into_iter().map(|copy| copy.hold).collect()))
     }

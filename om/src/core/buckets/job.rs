@@ -118,9 +118,11 @@ pub(crate) fn check_change(
     Ok(())
 }
 
-/// Records who stores or deletes a setting.
+/// Records who stores or deletes a setting. A default encryption is no job, but its author's permissions decide whether
+/// older objects get its KMS key.
 pub(crate) fn record(tx: &mut Tx<'_>, author: &Author, id: BucketId, kind: SettingKind, has_document: bool) {
-    if !KINDS.contains(&kind) {
+    let is_encryption = kind == SettingKind::Encryption && migrate::encrypts_objects(tx.stamp.layout);
+    if !is_encryption && !KINDS.contains(&kind) {
         return;
     }
     let key = setting::key(id, kind).to_vec();
@@ -143,6 +145,15 @@ pub(crate) fn orphan(tx: &mut Tx<'_>, names: &[String]) -> Result<(), CoreError>
     for (id, kind) in all(tx.view)? {
         if let Some(job) = Job::get(tx.view, id, kind)?.filter(|job| names.contains(&job.author.user)) {
             record(tx, &Author { is_deleted: true, is_presumed: false, ..job.author }, id, kind, true);
+        }
+    }
+    let view = tx.view;
+    for entry in view.scan_prefix(setting::AUTHORS, &[], Bound::Unbounded)? {
+        let (row_key, value) = entry?;
+        let (id, kind) = setting::split(&row_key)?;
+        let author: Author = tables::decode(setting::AUTHORS, value)?;
+        if kind == SettingKind::Encryption && names.contains(&author.user) {
+            record(tx, &Author { is_deleted: true, ..author }, id, kind, true);
         }
     }
     Ok(())

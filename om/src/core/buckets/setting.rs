@@ -62,6 +62,9 @@ pub(crate) fn put(
         check_no_tables(tx, &row, document.clone())?;
         tx.change_rules(&mut row, document.clone())?;
     }
+    if kind == SettingKind::Encryption {
+        crate::core::work::encryption::follow_default(tx, &mut row, document.as_deref(), true)?;
+    }
     match document {
         Some(document) => tx.batch.put(setting::TABLE, key, document),
         None if setting::get(tx.view, BucketId(row.id), kind)?.is_none() => return Ok(empty_response()),

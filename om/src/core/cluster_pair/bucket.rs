@@ -148,6 +148,9 @@ fn put_settings(tx: &mut Tx<'_>, site: &Site, new: &om::SharedBucket) -> Result<
         setting::put(tx, &site.address, &tx.caller.clone(), kind, wanted.map(|it| it.document.clone()))?;
         let author = wanted.and_then(|it| it.author.clone());
         job::record(tx, &author.clone().unwrap_or_default(), site.id, kind, author.is_some());
+        if let Some(default) = wanted.filter(|_| kind == SettingKind::Encryption && author.is_none()) {
+            crate::core::work::encryption::adopt_default(tx, site.id, Some(&default.document))?;
+        }
     }
     Ok(())
 }

@@ -159,6 +159,8 @@ pub struct RewriteWork {
     pub holder: ClientId,
     /// The leased row of the work table.
     pub id: ozone_proto::om::v1::WorkId,
+    /// If the worker has encrypted the data, its encryption with all segments, also a sole one or those of parts.
+    pub encryption: Option<crate::tables::key::EncryptionRow>,
     /// The generation whose data was copied.
     pub generation: u64,
     /// The replication of the new blocks.

@@ -32,6 +32,11 @@ pub(crate) fn is_required_by(document: &[u8]) -> bool {
     !om::DefaultEncryption::decode(document).is_ok_and(|default| default.algorithm.is_empty())
 }
 
+/// Returns the error for a default encryption that the OM cannot use.
+pub(crate) fn malformed_default() -> Error {
+    Error::invalid("the bucket's default encryption is malformed; set it again")
+}
+
 /// Returns the encoded `DefaultEncryption` of a bucket, if it requires encryption.
 pub(crate) fn bucket_default(view: &dyn Read, bucket: &BucketRow) -> Result<Option<Bytes>, CoreError> {
     if bucket.settings_revision == 0 {
@@ -43,8 +48,13 @@ pub(crate) fn bucket_default(view: &dyn Read, bucket: &BucketRow) -> Result<Opti
 /// Returns the SSE-KMS key of a bucket's default encryption. Nothing is written with a malformed default.
 pub(crate) fn default_kms_key(view: &dyn Read, bucket: &BucketRow) -> Result<Option<String>, CoreError> {
     let default = bucket_default(view, bucket)?.and_then(|document| om::DefaultEncryption::decode(document).ok());
-    let key = default.filter(|default| default.algorithm == "aws:kms").map(|default| default.key);
-    Ok(key.map(|key| if key.is_empty() { ozone_kms::DEFAULT_KEY.to_owned() } else { key }))
+    Ok(default.as_ref().and_then(kms_key).map(str::to_owned))
+}
+
+/// Returns the SSE-KMS key of a default encryption, if it uses one.
+pub(crate) fn kms_key(default: &om::DefaultEncryption) -> Option<&str> {
+    let key = if default.key.is_empty() { ozone_kms::DEFAULT_KEY } else { &default.key };
+    (default.algorithm == "aws:kms").then_some(key)
 }
 
 /// Where data is about to be committed. This decides what its writer can do after a refusal.
@@ -69,7 +79,7 @@ pub(crate) fn check_default(
     let (code, advice) = match destination {
         Destination::NewKey => (ErrorCode::BucketChanged, "write it again, with a client that encrypts"),
         Destination::Upload => (ErrorCode::InvalidArgument, "abort this multipart upload and start a new one"),
-        Destination::ExistingKey => (ErrorCode::NotSupported, "write to a copy of the key, which will be encrypted"),
+        Destination::ExistingKey => (ErrorCode::NotSupported, "wait until O3 has encrypted it, or write to a copy"),
     };
     let text = format!("cannot write unencrypted data to `{key}`, because the bucket has default encryption: {advice}");
     Err(Error::new(code, text).into())

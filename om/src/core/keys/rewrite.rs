@@ -1,8 +1,8 @@
 //! Rewrites: an object's data moves to new blocks, and the object stays the same.
 //!
 //! The key keeps its generation, which is also its version ID and identifies its content. Readers that look the key up
-//! again therefore continue in the new blocks. The new data is never inline, because inline values are stored by
-//! generation and a snapshot may still need the old value.
+//! again therefore continue in the new blocks, unless the rewrite has encrypted the data. The new data is never inline,
+//! because inline values are stored by generation and a snapshot may still need the old value.
 
 use std::ops::Bound;
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ozone_common::checksum::crc32c_combine;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
+use ozone_encryption::stored_length;
 use ozone_kvstore::Read;
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
@@ -26,10 +27,11 @@ use crate::core::snapshots::snapshot::check_writable;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address};
 use crate::core::versions::{object_lock, version};
+use crate::core::work::encryption::{check_wanted, wanted};
 use crate::core::work::queue::find_copy;
 use crate::core::work::task::{Object, Task};
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, SegmentRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::version::{self as versions, VersionId, VersionRow};
@@ -79,22 +81,32 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
 
 /// Replaces the data of a queued object with a worker's copy. The object may be a noncurrent or a locked version.
 pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, CoreError> {
-    let RewriteWork { holder, id: work, generation, replication, blocks, grants } = rewrite;
+    let RewriteWork { holder, id: work, encryption, generation, replication, blocks, grants } = rewrite;
     let (bucket, object, task) = find_copy(tx.view, &work, tx.expiry_ms)?;
     let id = BucketId(bucket.id);
     let old = &object.row;
     let view = tx.view;
     let rejected = |code, reason: &str| CoreError::from(Error::new(code, format!("cannot commit the copy: {reason}")));
-    if old.client_generation() != generation || task.replication != replication {
+    let encrypts = task.reason == om::WorkReason::Encryption;
+    let is_for_task = task.replication == replication && (encrypts == encryption.is_some() || !tx.has_data);
+    if old.client_generation() != generation || !is_for_task {
         return Err(rejected(ErrorCode::KeyChanged, "the object or its target changed while its data was copied"));
     }
     // Opening the bucket by its address makes the command subject to the quotas.
     let address = bucket_address(view, id)?;
     tx.bucket(&address.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?)?;
-    if claim(tx, holder, replication, &grants, &blocks, old.length)? {
+    let length = match &encryption {
+        Some(encryption) => encryption.segments.iter().map(|segment| stored_length(segment.length)).sum(),
+        None => old.length,
+    };
+    if claim(tx, holder, replication, &grants, &blocks, length)? {
         return Err(rejected(ErrorCode::InvalidBlock, "a large block was written as replicas instead of shards"));
     }
-    let row = if tx.has_data {
+    let row = if let Some(encryption) = encryption {
+        // Ciphertext has another checksum, so only the worker can verify this copy.
+        check_wanted(&wanted(view, &bucket, old, tx.expiry_ms)?, &encryption)?;
+        encrypted(tx, id, old, &blocks, encryption)?
+    } else if tx.has_data {
         let old_crc32c = match value::get(view, id, old)? {
             Some((_, inline_crc32c)) => inline_crc32c,
             None => combined_crc32c(all_blocks(view, id, old)?.iter().map(|(_, block)| block)),
@@ -103,12 +115,14 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
             return Err(rejected(ErrorCode::ChecksumMismatch, "it does not have the object's checksum"));
         }
         with_blocks(tx, id, old, &blocks)?
+    } else if encrypts {
+        KeyRow { length: stored_length(old.length), slices: Vec::new(), inline_replicas: 0, ..old.clone() }
     } else {
         old.clone()
     };
     let row = KeyRow { has_fallback: false, ..task.label(row, tx.stamp.sequence) };
     let response = response(&bucket, &row);
-    tx.ledger(&bucket)?.complete(view, &object)?;
+    tx.ledger(&bucket)?.complete(view, &object, &task)?;
     if object.removed == 0 {
         let entry = find_object(view, &bucket, &task.path, None)?;
         replace_current(tx, id, &entry.ok_or_else(|| corrupt(key::TABLE, "a key is not at its own path"))?, row)?;
@@ -203,9 +217,41 @@ fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {
 
 /// Returns `old` with its data in `blocks`.
 fn with_blocks(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, blocks: &[Block]) -> Result<KeyRow, CoreError> {
+    with_data(tx, bucket, old, blocks, None)
+}
+
+/// Returns `old`, which is not encrypted, with its ciphertext in `blocks`.
+fn encrypted(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    old: &KeyRow,
+    blocks: &[Block],
+    mut encryption: EncryptionRow,
+) -> Result<KeyRow, CoreError> {
+    let segments = std::mem::take(&mut encryption.segments);
+    let has_length = segments.iter().map(|segment| segment.length).sum::<u64>() == old.length;
+    if !has_length || segments.len() > 1 && !old.is_multipart() {
+        return Err(Error::invalid("the encrypted segments do not match the object").into());
+    }
+    let length = segments.iter().map(|segment| stored_length(segment.length)).sum::<u64>();
+    // The salts of a multipart object are in its parts.
+    let salt = segments.first().filter(|_| !old.is_multipart()).map(|only| only.salt.clone()).unwrap_or_default();
+    let encryption = Some(EncryptionRow { salt, overhead: length - old.length, is_added: true, ..encryption });
+    let meta = Some(MetaRow { encryption, ..old.meta.clone().unwrap_or_default() });
+    with_data(tx, bucket, &KeyRow { length, meta, ..old.clone() }, blocks, Some(&segments))
+}
+
+/// Like [`with_blocks`]. With `segments`, each part that is not empty has become the next of them.
+fn with_data(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    old: &KeyRow,
+    blocks: &[Block],
+    segments: Option<&[SegmentRow]>,
+) -> Result<KeyRow, CoreError> {
     // After an append, a key is no longer a multipart object and does not need its parts.
     let (mut slices, upload) = match old.is_multipart() {
-        true => (Vec::new(), copy_parts(tx, bucket, old, blocks)?),
+        true => (Vec::new(), copy_parts(tx, bucket, old, blocks, segments)?),
         false => (key::slices(blocks, old.length), Bytes::new()),
     };
     tx.mark_committed(&mut slices);
@@ -222,7 +268,13 @@ fn with_blocks(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, blocks: &[Block]
 
 /// Stores the parts of a multipart object again with new blocks, and returns the upload ID of the new rows. The old
 /// rows stay unchanged, because they own the old blocks.
-fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Block]) -> Result<Bytes, CoreError> {
+fn copy_parts(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    old: &KeyRow,
+    mut blocks: &[Block],
+    mut segments: Option<&[SegmentRow]>,
+) -> Result<Bytes, CoreError> {
     let from =
         UploadId::from_slice(&old.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
     let to = from.moved_by(tx.stamp.sequence);
@@ -231,7 +283,14 @@ fn copy_parts(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, mut blocks: &[Blo
     for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, from), Bound::Unbounded)? {
         let (row_key, value) = entry?;
         let number = part::split(&row_key)?.2;
-        let row: PartRow = decode(part::TABLE, value)?;
+        let mut row: PartRow = decode(part::TABLE, value)?;
+        if let Some(segments) = segments.as_mut().filter(|_| row.length != 0) {
+            let segment = segments.split_off_first().filter(|segment| segment.length == row.length);
+            let segment = segment.ok_or_else(|| Error::invalid(format!("part {number} is not one segment")))?;
+            row.length = stored_length(segment.length);
+            row.overhead = row.length - segment.length;
+            row.salt = segment.salt.clone();
+        }
         let mut count = 0;
         let mut length = 0;
         while let Some(block) = blocks.get(count).filter(|_| length < row.length) {

@@ -264,6 +264,11 @@ pub(crate) fn describe_range(
 ) -> Result<Option<KeyDetails>, CoreError> {
     let FoundKey { bucket, row, is_marker, in_snapshot } = found;
     let id = BucketId(bucket.id);
+    // The reader would take the ciphertext for the rest of its plaintext.
+    if request.is_stored_range && !request.reads_ciphertext && row.encryption().is_some_and(|it| it.is_added) {
+        let text = format!("key `{name}` was encrypted since it was last looked up");
+        return Err(Error::new(ErrorCode::KeyChanged, text).into());
+    }
     let Some(Contents { range, parts, blocks, segments }) = contents::read(view, id, row, request, parts_max)? else {
         return Ok(None);
     };

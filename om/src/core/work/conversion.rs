@@ -49,7 +49,7 @@ pub(super) fn cancel(tx: &mut Tx<'_>, address: &Address) -> Result<(), CoreError
     if ledger.state.is_converting {
         ledger.state.is_converting = false;
         ledger.state.is_cancelled = true;
-        ledger.state.queue_cursor = None;
+        ledger.state.queue_cursor.take_if(|_| !bucket.encrypts_objects());
         ledger.review();
     }
     Ok(())

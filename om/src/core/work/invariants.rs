@@ -73,7 +73,7 @@ fn check_objects(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), Co
         let bucket: BucketRow = decode(bucket::TABLE, entry?.1)?;
         let state = work::state(view, &bucket)?;
         let mut recounted = state.clone();
-        (recounted.unconverted, recounted.below, recounted.fallback) = Default::default();
+        (recounted.unconverted, recounted.below, recounted.fallback, recounted.unencrypted) = Default::default();
         for kind in [Kind::Key, Kind::Version] {
             for row in view.scan_prefix(kind.table(), &bucket.id.to_be_bytes(), Bound::Unbounded)? {
                 let (row_key, value) = row?;
@@ -81,10 +81,11 @@ fn check_objects(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), Co
                 if has_passed(state.count_cursor.as_ref(), &object.item) {
                     object.count(&bucket, &mut recounted, Amount::plus);
                 }
-                let is_due = object.is_converting(&bucket, &state)
-                    && has_passed(state.queue_cursor.as_ref(), &object.item)
+                let is_convertible = object.is_converting(&bucket, &state)
                     && !state.is_rescan_due
                     && !object.is_retained(view, &bucket, &state)?;
+                let is_due = (is_convertible || object.is_encrypting(&bucket))
+                    && has_passed(state.queue_cursor.as_ref(), &object.item);
                 if (is_due || object.row.has_fallback || object.row.due_target().is_some())
                     && work::get(view, &object.item)?.is_none()
                     && path_of(view, &bucket, &object.name()?)?.is_some()

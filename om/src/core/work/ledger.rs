@@ -13,7 +13,7 @@ use ozone_common::replication::Replication;
 use ozone_kvstore::{Op, Read};
 
 use super::fragments::is_fragmented;
-use super::task::Object;
+use super::task::{Object, Task};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, Hint};
 use crate::tables::bucket::{BucketRow, Versioning};
@@ -64,12 +64,14 @@ impl Ledger {
 
     /// Returns a row for an object that is ready for its first attempt. It has the age of the row that it `replaces`.
     pub fn new_row(&self, bucket: &BucketRow, object: &Object, replaces: Option<&WorkRow>) -> WorkRow {
+        let is_conversion = object.is_converting(bucket, &self.state);
         WorkRow {
             sequence: self.sequence,
             generation: object.row.generation,
             length: object.row.length,
             queued_ms: replaces.map_or(self.now_ms, |row| row.queued_ms),
-            is_conversion: object.is_converting(bucket, &self.state),
+            is_conversion,
+            is_encryption: !is_conversion && object.is_unencrypted(bucket),
             ..WorkRow::default()
         }
     }
@@ -82,10 +84,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// Removes the row of an object whose task the command has finished.
-    pub fn complete(&mut self, view: &dyn Read, object: &Object) -> Result<(), CoreError> {
+    /// Removes the row of an object whose task the command has finished, unless another task waits.
+    pub fn complete(&mut self, view: &dyn Read, object: &Object, task: &Task) -> Result<(), CoreError> {
         self.state.done = self.state.done.plus(Amount::of(object.row.length));
-        self.set(view, &object.item, None)
+        if task.is_interim { Ok(()) } else { self.set(view, &object.item, None) }
     }
 
     /// Starts the pass that evaluates each row again, because its task may have changed.
@@ -96,7 +98,7 @@ impl Ledger {
     /// Starts to count the objects again, because the meaning of the counters has changed.
     pub fn recount(&mut self) {
         let state = &mut self.state;
-        (state.unconverted, state.below, state.fallback) = Default::default();
+        (state.unconverted, state.below, state.fallback, state.unencrypted) = Default::default();
         state.count_cursor = Some(Bytes::new());
         self.review();
     }
@@ -126,8 +128,13 @@ impl Ledger {
             let is_due = new.row.has_fallback
                 || new.row.due_target().is_some()
                 || new.is_fragmented()
-                || new.is_converting(bucket, &self.state) && has_passed(self.state.queue_cursor.as_ref(), &new.item);
+                || (new.is_converting(bucket, &self.state) || new.is_encrypting(bucket))
+                    && has_passed(self.state.queue_cursor.as_ref(), &new.item);
             let row = match queued.remove(&new.row.generation) {
+                // The object was encrypted while another task had to wait.
+                Some((old, row)) if old.encryption().is_none() && new.row.encryption().is_some() => {
+                    self.new_row(bucket, &new, Some(&row))
+                }
                 Some((old, row)) if has_same_task(&old, &new.row) => row,
                 replaced if is_due => self.new_row(bucket, &new, replaced.as_ref().map(|(_, row)| row)),
                 _ => continue,
@@ -171,6 +178,7 @@ impl Tx<'_> {
             && (row.has_fallback
                 || row.due_target().is_some()
                 || is_fragmented(row)
+                || row.encryption().is_none() && self.has_default_encryption(id)?
                 || row.replication != self.bucket_replication(id)?)
             && let Some(bucket) = self.latest_bucket(id)?
         {
@@ -199,7 +207,7 @@ impl Tx<'_> {
         let ledger = self.ledger(bucket)?;
         ledger.state.is_converting = false;
         ledger.state.is_cancelled = false;
-        ledger.state.queue_cursor = None;
+        ledger.state.queue_cursor.take_if(|_| !bucket.encrypts_objects());
         ledger.recount();
         Ok(())
     }
@@ -209,7 +217,8 @@ impl Tx<'_> {
         // Current keys wait only for manual snapshots, and a later one of the whole bucket retains them all.
         let is_covered = sequence != bucket.last_manual()
             && bucket.versioning() == Versioning::Off
-            && self.usage(BucketId(bucket.id), ozone_common::id::DirectoryId::ROOT)?.snapshots == 0;
+            && self.usage(BucketId(bucket.id), ozone_common::id::DirectoryId::ROOT)?.snapshots == 0
+            && crate::core::snapshots::undo::partial(self.view, BucketId(bucket.id), bucket.last_manual())?.is_none();
         if bucket.has_work && !is_covered {
             let state = &mut self.ledger(bucket)?.state;
             state.is_rescan_due |= state.is_converting || state.skipped.keys != 0;

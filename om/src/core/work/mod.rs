@@ -1,9 +1,10 @@
-//! Makes stored objects follow their bucket's replication and lifecycle rules (docs/internals/work.md).
+//! Makes stored objects follow their bucket's replication, encryption and lifecycle rules (docs/internals/work.md).
 //!
 //! ```text
 //!  a conversion ── scan ─────────┐                     ┌─▶ a gateway copies the data ─▶ RewriteWork
 //!  a commit with fallback blocks ├─▶ row ─▶ evaluate ──┼─▶ the OM changes only the key's row
 //!  closing a fragmented file ────┤                     │
+//!  an unencrypted object ────────┤                     │
 //!  a due lifecycle transition ───┘                     └─▶ skipped, or obsolete
 //! ```
 //!
@@ -11,6 +12,9 @@
 //! again, so a stale row or lease is harmless. Every task ends in a state that has no task, so nothing loops.
 
 mod conversion;
+pub(crate) mod encryption;
+#[cfg(test)]
+mod encryption_test;
 mod fragments;
 #[cfg(test)]
 mod fragments_test;

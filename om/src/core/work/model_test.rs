@@ -13,6 +13,7 @@ use ozone_common::replication::Replication;
 use ozone_proto::om::v1::lifecycle::Rule;
 use ozone_proto::om::v1::{self as om, ConversionState, om_response::Op};
 
+use super::encryption_test::{set_default_as, visible};
 use super::test_support::{LARGE, Test, ec, in_class, of_class, transition};
 use crate::core::command::*;
 use crate::core::directories::path::path_of;
@@ -28,6 +29,8 @@ const KEYS: [&str; 6] = ["a", "b", "cold/c", "cold/d", "e/f", "e/g"];
 struct Run {
     test: Test,
     is_versioned: bool,
+    /// Whether the default encryption changes instead of the keys.
+    is_encrypting: bool,
     replication: Replication,
     /// The command that started the conversion, if the bucket has one.
     conversion: Option<u64>,
@@ -59,6 +62,7 @@ impl Run {
         Self {
             test,
             is_versioned,
+            is_encrypting: false,
             replication,
             conversion,
             chosen,
@@ -228,6 +232,10 @@ impl Run {
             }
             13 => self.test.pass_days(1),
             14 => self.finish_writes(),
+            _ if self.is_encrypting => {
+                let key = [None, Some(""), Some(""), Some("a"), Some("b")][self.below(5)];
+                set_default_as(&mut self.test, admin(), key);
+            }
             _ => self.write(),
         }
     }
@@ -322,5 +330,31 @@ fn objects_reach_their_policy_unchanged_whatever_steps_are_lost() {
     }
     for what in ["copy", "obsolete copy", "scan", "inline", "sync", "delete", "rename", "delete a directory", "tag"] {
         assert!(totals.get(what).is_some_and(|count| *count != 0), "`{what}` never happened: {totals:?}");
+    }
+}
+
+#[test]
+fn objects_are_encrypted_unchanged_whatever_steps_are_lost() {
+    for seed in seeds(9) {
+        println!("seed {seed}");
+        let mut run = Run::new(seed);
+        (0..30).for_each(|_| run.user_step());
+        run.finish_writes();
+        run.is_encrypting = true;
+        for _ in 0..25 {
+            run.user_step();
+            let before = visible(&run.test);
+            (0..6).for_each(|_| run.work_step());
+            assert_eq!(visible(&run.test), before);
+            run.test.bucket.check_invariants();
+        }
+        set_default_as(&mut run.test, admin(), Some(""));
+        for snapshot in std::mem::take(&mut run.snapshots) {
+            run.test.bucket.delete_snapshot(&snapshot);
+        }
+        run.test.bucket.reclaim();
+        run.test.drain();
+        assert!(run.test.objects().iter().all(|object| object.row.encryption().is_some()));
+        run.finish();
     }
 }

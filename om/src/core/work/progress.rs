@@ -8,6 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, ConversionState};
 
+use super::encryption;
 use super::queue::find_task;
 use crate::core::command::Address;
 use crate::core::transaction::find_bucket;
@@ -42,7 +43,16 @@ fn retained(bucket: &BucketRow, state: &StateRow) -> Amount {
 
 fn left(state: &StateRow) -> Amount {
     let conversions = if state.is_converting { state.unconverted } else { Amount::default() };
-    state.queued().minus(state.queued_conversions).plus(conversions)
+    state.queued().minus(state.queued_conversions).plus(conversions).plus(unqueued_encryptions(state))
+}
+
+fn unqueued_encryptions(state: &StateRow) -> Amount {
+    state.unencrypted.unwrap_or_default().minus(state.queued_encryptions.unwrap_or_default())
+}
+
+/// Returns the unencrypted objects that are not queued, because nobody is known who may use the bucket's KMS key.
+fn lacking_author(bucket: &BucketRow, state: &StateRow) -> Amount {
+    if bucket.lacks_key_author { unqueued_encryptions(state) } else { Amount::default() }
 }
 
 const fn conversion(state: &StateRow) -> ConversionState {
@@ -64,11 +74,12 @@ fn add(sum: &mut om::WorkProgress, bucket: &BucketRow, state: &StateRow) {
     for (total, amount) in [
         (&mut sum.done, state.done),
         (&mut sum.left, left(state)),
-        (&mut sum.skipped, state.skipped.plus(retained(bucket, state))),
+        (&mut sum.skipped, state.skipped.plus(retained(bucket, state)).plus(lacking_author(bucket, state))),
         (&mut sum.failed, state.failed),
         (&mut sum.unconverted, state.unconverted),
         (&mut sum.below, state.below),
         (&mut sum.fallback, state.fallback),
+        (&mut sum.unencrypted, state.unencrypted.unwrap_or_default()),
     ] {
         let om::WorkAmount { keys, bytes } = total.unwrap_or_default();
         *total = to_wire(Amount { keys, bytes }.plus(amount));
@@ -109,6 +120,12 @@ fn describe(
     add(&mut progress, bucket, state);
     let mut problems = Vec::new();
     let mut codes = Vec::new();
+    if lacking_author(bucket, state).keys != 0 {
+        let cause = encryption::no_author();
+        codes.push(cause.code as u32);
+        let reason = om::WorkReason::Encryption as i32;
+        problems.push(om::WorkProblem { reason, cause: Some(cause.into()), ..Default::default() });
+    }
     for (item, row) in sample {
         if let Some(cause) = row.cause.filter(|cause| codes.len() < PROBLEMS_MAX && !codes.contains(&cause.code))
             && let Some((object, task)) = find_task(view, bucket, state, &item, time.expiry_ms)?

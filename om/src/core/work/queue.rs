@@ -52,9 +52,17 @@ pub(crate) struct Demand {
     pub leased: BTreeSet<Bytes>,
     /// The replications that cannot be written at present.
     pub paused: BTreeSet<Replication>,
+    /// Whether the worker can encrypt. One of release 0.3.0 would only copy the data.
+    pub can_encrypt: bool,
     pub now_ms: u64,
     /// The confirmed time, for lifecycle rules.
     pub expiry_ms: u64,
+}
+
+impl Demand {
+    fn accepts(&self, task: &Task) -> bool {
+        !self.paused.contains(&task.replication) && (self.can_encrypt || task.reason != om::WorkReason::Encryption)
+    }
 }
 
 /// The work that one bucket has for a [`Demand`].
@@ -129,7 +137,7 @@ fn offer_lane(
         let Some(row) = work::get(view, &item)? else { continue };
         let id = om::WorkId { row: row_key, sequence: row.sequence };
         match find_task(view, bucket, state, &item, demand.expiry_ms)? {
-            Some((_, task)) if task.step == Step::Copy && demand.paused.contains(&task.replication) => {}
+            Some((_, task)) if task.step == Step::Copy && !demand.accepts(&task) => {}
             Some((object, task)) if task.step == Step::Copy => {
                 if task.is_smaller(&object) {
                     let is_held = holds.keep_object(&object)
@@ -265,7 +273,7 @@ pub(super) fn evaluate(
     let ready = ledger.new_row(bucket, &object, Some(row));
     let new = match (&task.step, attempt) {
         (Step::Relabel, _) => {
-            ledger.complete(view, &object)?;
+            ledger.complete(view, &object, &task)?;
             return rewrite::relabel(tx, BucketId(bucket.id), &object, &task);
         }
         (Step::Skip(cause), _) => WorkRow { cause: Some(cause_row(cause)), ..ready },

@@ -1,9 +1,9 @@
 //! The three passes over a bucket. Each stores its cursor, so a new leader resumes it.
 //!
-//! - The *count* finds the objects that differ from the bucket's replication. The first count of a bucket that predates
-//!   the work table is its *survey*, which also marks the objects that have fallback blocks. Each count queues the
-//!   fragmented files, and one runs for those that predate layout version 4.
-//! - The *queue* pass gives the objects of a conversion their rows, a bounded distance ahead of the workers.
+//! - The *count* finds the objects that differ from the bucket's replication or lack its encryption. The first count of
+//!   a bucket that predates the work table is its *survey*, which also marks the objects that have fallback blocks.
+//!   Each count queues the fragmented files, and one runs for those that predate layout version 4.
+//! - The *queue* pass gives the objects to convert or encrypt their rows, a bounded distance ahead of the workers.
 //! - The *review* evaluates the existing rows again.
 //!
 //! A pass reads the rows in their stored order, whatever the directories are. An object that moves behind a cursor is
@@ -77,6 +77,11 @@ fn needs_fragment_search(bucket: &BucketRow) -> bool {
     bucket.link.is_none() && !bucket.is_searched_for_fragments
 }
 
+/// Returns whether the counters include objects for the queue pass.
+const fn has_objects_to_queue(bucket: &BucketRow, state: &StateRow) -> bool {
+    state.is_converting && state.unconverted.keys != 0 || bucket.encrypts_objects() && state.unencrypted.is_some()
+}
+
 /// Returns the buckets that have an unfinished pass.
 pub(crate) fn pending_buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreError> {
     let mut found = Vec::new();
@@ -97,7 +102,7 @@ pub(crate) fn plan(view: &dyn Read, id: BucketId, limits: Limits) -> Result<Plan
         return Ok(Plan::Finished);
     }
     let only_queues = state.count_cursor.is_none() && state.review_cursor.is_none() && state.queue_cursor.is_some();
-    if only_queues && state.unconverted.keys != 0 && !limits.allow_more(&state) {
+    if only_queues && has_objects_to_queue(&bucket, &state) && !limits.allow_more(&state) {
         return Ok(Plan::Paused);
     }
     let mut step = ScanStep { limits, count_from: state.count_cursor, count_through: None, suspects: BTreeMap::new() };
@@ -231,7 +236,7 @@ fn enqueue(tx: &mut Tx<'_>, bucket: &BucketRow, limits: Limits) -> Result<(), Co
     let view = tx.view;
     let ledger = tx.ledger(bucket)?;
     let Some(cursor) = ledger.state.queue_cursor.clone() else { return Ok(()) };
-    if ledger.state.count_cursor.is_none() && ledger.state.unconverted.keys == 0 {
+    if ledger.state.count_cursor.is_none() && !has_objects_to_queue(bucket, &ledger.state) {
         ledger.state.queue_cursor = None;
         return Ok(());
     }
@@ -245,8 +250,8 @@ fn enqueue(tx: &mut Tx<'_>, bucket: &BucketRow, limits: Limits) -> Result<(), Co
         }
         ledger.state.queue_cursor = Some(work::subject(&item));
         if let Some(object) = Object::decode(item, value)?
-            && object.is_converting(bucket, &ledger.state)
-            && !object.is_retained(view, bucket, &ledger.state)?
+            && (object.is_encrypting(bucket)
+                || object.is_converting(bucket, &ledger.state) && !object.is_retained(view, bucket, &ledger.state)?)
         {
             ledger.enqueue(view, bucket, &object)?;
         }

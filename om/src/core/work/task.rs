@@ -12,7 +12,6 @@ use super::fragments;
 use crate::core::directories::path::path_of;
 use crate::core::lifecycle::due_transition;
 use crate::core::queries::contents::all_blocks;
-use crate::core::snapshots::history::has_snapshot_between;
 use crate::core::snapshots::holder;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
@@ -99,6 +98,16 @@ impl Object {
         state.is_converting && self.is_unconverted(bucket, state)
     }
 
+    /// Returns whether the object is not encrypted, although its bucket has a default encryption.
+    pub fn is_unencrypted(&self, bucket: &BucketRow) -> bool {
+        bucket.has_default_encryption && self.row.encryption().is_none()
+    }
+
+    /// Returns whether the object is to be encrypted.
+    pub fn is_encrypting(&self, bucket: &BucketRow) -> bool {
+        bucket.encrypts_objects() && self.is_unencrypted(bucket)
+    }
+
     /// Returns the replication that was requested for the object's path. A later conversion overrides it.
     fn own_target(&self, bucket: &BucketRow, state: &StateRow) -> Option<Replication> {
         let target = self.row.due_target()?;
@@ -128,16 +137,19 @@ impl Object {
 
     /// Returns whether a snapshot refers to the object's blocks.
     pub fn is_in_snapshot(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
-        if bucket.last_snapshot < self.row.generation || !self.has_blocks() {
+        Ok(self.has_blocks() && self.is_shown(view, bucket)?)
+    }
+
+    /// Returns whether a snapshot refers to the object's data, wherever that is stored.
+    fn is_shown(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+        if bucket.last_snapshot < self.row.generation {
             return Ok(false);
         }
-        match self.removed {
-            0 => {
-                let lifetime = self.row.data_since()..u64::MAX;
-                Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
-            }
-            removed => has_snapshot_between(view, BucketId(bucket.id), self.row.generation, removed),
-        }
+        let lifetime = match self.removed {
+            0 => self.row.data_since()..u64::MAX,
+            removed => self.row.generation..removed,
+        };
+        Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
     }
 
     /// Returns whether another row owns the object's first block too, and so probably the others.
@@ -161,6 +173,9 @@ impl Object {
         if self.row.has_fallback {
             state.fallback = change(state.fallback, amount);
         }
+        if self.is_unencrypted(bucket) {
+            Amount::change_optional(&mut state.unencrypted, change, amount);
+        }
     }
 }
 
@@ -179,6 +194,8 @@ pub(crate) struct Task {
     class: Option<String>,
     /// Whether the replication was chosen for the object's path, and differs from the bucket's.
     is_chosen: bool,
+    /// Whether the object has another task, which must wait.
+    pub is_interim: bool,
     /// The key's current path.
     pub path: Vec<u8>,
     pub step: Step,
@@ -195,10 +212,48 @@ pub(crate) enum Step {
     Skip(Error),
 }
 
+impl Step {
+    fn wait_for_close() -> Self {
+        Self::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
+    }
+
+    fn wait_for_snapshot() -> Self {
+        Self::Skip(Error::new(ErrorCode::ContainsSnapshot, "a snapshot retains the data"))
+    }
+}
+
 impl Task {
-    /// Returns the object's task at the confirmed time `now_ms`, if it has one. A transition takes precedence, because
-    /// it also ends the other reasons.
+    /// Returns the object's task at the confirmed time `now_ms`, if it has one. Encryption is a copy of its own and
+    /// comes last, so that redundancy never waits for a KMS.
     pub fn of(
+        view: &NamespaceView<'_>,
+        bucket: &BucketRow,
+        state: &StateRow,
+        object: &Object,
+        now_ms: u64,
+    ) -> Result<Option<Self>, CoreError> {
+        let storage = Self::of_storage(view, bucket, state, object, now_ms)?;
+        if !object.is_encrypting(bucket) || storage.as_ref().is_some_and(|it| !matches!(it.step, Step::Skip(_))) {
+            return Ok(storage);
+        }
+        let Object { row, removed, .. } = object;
+        let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
+        // A noncurrent version owns the data that snapshots show, also an inline value. A current key can leave its
+        // data to them.
+        let step = if row.is_open() {
+            Step::wait_for_close()
+        } else if *removed != 0 && object.is_shown(view, bucket)? {
+            Step::wait_for_snapshot()
+        } else {
+            Step::Copy
+        };
+        let (reason, replication, is_interim) = (WorkReason::Encryption, row.replication(), storage.is_some());
+        Ok(Some(Self { reason, replication, class: None, is_chosen: false, is_interim, path, step }))
+    }
+
+    /// Returns the task that changes how the object is stored. A transition takes precedence, because it also ends the
+    /// other reasons.
+    fn of_storage(
         view: &NamespaceView<'_>,
         bucket: &BucketRow,
         state: &StateRow,
@@ -224,7 +279,7 @@ impl Task {
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
         let target = key::replication_number(replication);
         let step = if row.is_open() {
-            Step::Skip(Error::new(ErrorCode::LeaseHeld, "the file is open for writing"))
+            Step::wait_for_close()
         } else if !object.has_blocks() && own_target.is_none()
             || replication == row.replication() && !object.is_wasteful()
         {
@@ -233,12 +288,12 @@ impl Task {
             // The owner could otherwise expose locked data to the next failure of a disk.
             Step::Skip(Error::new(ErrorCode::ObjectLocked, "the bucket has object lock, so its data stays redundant"))
         } else if object.is_retained(view, bucket, state)? {
-            Step::Skip(Error::new(ErrorCode::ContainsSnapshot, "a snapshot retains the data"))
+            Step::wait_for_snapshot()
         } else {
             Step::Copy
         };
         let is_chosen = own_target.is_some() && target != bucket.replication;
-        Ok(Some(Self { reason, replication, class, is_chosen, path, step }))
+        Ok(Some(Self { reason, replication, class, is_chosen, is_interim: false, path, step }))
     }
 
     /// Returns whether the copy takes less space than the object does on the same disks.
@@ -252,6 +307,9 @@ impl Task {
 
     /// Returns `row` with the task's replication and storage class. `sequence` is that of the current command.
     pub fn label(&self, row: KeyRow, sequence: u64) -> KeyRow {
+        if self.reason == WorkReason::Encryption {
+            return row;
+        }
         let mut meta = row.meta.unwrap_or_default();
         if let Some(class) = &self.class {
             meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);

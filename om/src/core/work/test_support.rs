@@ -7,18 +7,21 @@ use ozone_common::checksum::crc32c_combine;
 use ozone_common::id::{BucketId, ContainerId, GrantId};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_encryption::{SSE_KMS, SSE_S3, stored_length};
 use ozone_kvstore::Read;
 use ozone_proto::common::v1::Block;
 use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::lifecycle::{Rule, Transition};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::encryption;
 use super::progress::{self, Time};
 use super::queue::{self, Acknowledgment, Demand};
 use super::scan::{self, Limits, Plan};
 use super::task::Object;
 use crate::core::command::Intent;
 use crate::core::command::*;
+use crate::core::encryption::kms_key;
 use crate::core::find_bucket;
 use crate::core::lifecycle::test_support::{put_rules, run_due_work};
 use crate::core::metered_bucket::MeteredBucket;
@@ -26,7 +29,7 @@ use crate::core::queries::read::{self, FoundKey};
 use crate::core::test_support::{Outcome, client, name, put};
 use crate::tables::expiry::{Item, Kind};
 use crate::tables::grant::GrantRange;
-use crate::tables::key::{MetaRow, Pair};
+use crate::tables::key::{EncryptionRow, MetaRow, Pair, SegmentRow};
 
 pub(super) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A length that needs a large block.
@@ -67,13 +70,15 @@ pub(super) fn without_storage(mut info: om::KeyInfo) -> om::KeyInfo {
 
 pub(super) struct Test {
     pub bucket: MeteredBucket,
+    /// Whether the worker is newer than release 0.3.0.
+    pub can_encrypt: bool,
     /// The replication of each container, as the SCM knows it.
     containers: BTreeMap<ContainerId, Replication>,
 }
 
 impl Test {
     pub fn new(layout: Layout) -> Self {
-        Self { bucket: MeteredBucket::new(layout), containers: BTreeMap::new() }
+        Self { bucket: MeteredBucket::new(layout), can_encrypt: true, containers: BTreeMap::new() }
     }
 
     pub fn address(&self) -> Address {
@@ -163,8 +168,8 @@ impl Test {
     /// Returns the items of a lease, and whether the OM has settled other rows.
     pub fn lease(&mut self, limit: usize) -> (Vec<om::WorkItem>, bool) {
         let (now_ms, leased, paused) = (self.bucket.fixture.now_ms, BTreeSet::new(), BTreeSet::new());
-        let first_bucket = BucketId(0);
-        let demand = Demand { limit, bytes_max: u64::MAX, first_bucket, leased, paused, now_ms, expiry_ms: now_ms };
+        let (first_bucket, bytes_max, can_encrypt) = (BucketId(0), u64::MAX, self.can_encrypt);
+        let demand = Demand { limit, bytes_max, first_bucket, leased, paused, can_encrypt, now_ms, expiry_ms: now_ms };
         let offer = self.bucket.read(|view, _| queue::offer(view, &demand)).unwrap();
         let has_settled = !offer.to_settle.is_empty();
         self.bucket.run(Command::Work(WorkCommand::Settle(offer.to_settle)));
@@ -180,12 +185,26 @@ impl Test {
         if details.info.parts.is_empty() {
             let inline = details.inline_crc32c.unwrap_or(0);
             let crc32c = parts.iter().fold(inline, |sum, (length, crc32c)| crc32c_combine(sum, *crc32c, *length));
-            parts = vec![(details.info.length, crc32c)];
+            let overhead = details.info.meta.and_then(|meta| meta.encryption).map_or(0, |it| it.overhead);
+            parts = vec![(details.info.length + overhead, crc32c)];
+        }
+        parts.retain(|(length, _)| *length != 0);
+        let mut encryption = None;
+        if item.reason() == om::WorkReason::Encryption {
+            let request = self.bucket.read(|view, _| encryption::key_request(view, &id, now_ms));
+            let wanted = request.map_err(|error| Error::from(error).code)?.wanted;
+            let (kind, key) = kms_key(&wanted).map_or((SSE_S3, ""), |key| (SSE_KMS, key));
+            let segment =
+                |(length, crc32c): &(u64, u32)| SegmentRow { length: *length, salt: crc32c.to_string().into() };
+            let segments = parts.iter().map(segment).collect();
+            encryption = Some(EncryptionRow { kind, key: key.into(), segments, ..EncryptionRow::default() });
+            parts.iter_mut().for_each(|(length, _)| *length = stored_length(*length));
         }
         let replication = item.replication.parse().unwrap();
         let (blocks, grants) =
             parts.into_iter().map(|(length, crc32c)| self.block(replication, length, crc32c)).unzip();
-        Ok(RewriteWork { holder: client(0), id, generation: details.info.generation, replication, blocks, grants })
+        let generation = details.info.generation;
+        Ok(RewriteWork { holder: client(0), id, generation, replication, blocks, grants, encryption })
     }
 
     pub fn commit(&mut self, copy: RewriteWork) -> Result<Op, ErrorCode> {

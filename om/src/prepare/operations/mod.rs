@@ -164,6 +164,7 @@ index! {
     |r| {
         ChangeAcl if r.object.as_ref().is_none_or(|object| object.bucket.is_empty()) => buckets::ChangeVolumeAcl,
         SetSnapshotSchedule if r.bucket.as_ref().is_none_or(|it| it.bucket.is_empty()) => buckets::SetVolumeSchedule,
+        IssueSegmentKeys if r.work.is_some() => work::IssueWorkKeys,
         RewriteKey if r.work.is_some() => work::RewriteWork,
         PutRemote if r.dry_run => site::CheckRemote,
         ApplyMirror if site::changes_no_data(r) => site::DescribeMirror,

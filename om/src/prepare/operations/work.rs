@@ -36,5 +36,6 @@ declare! { |r|
         (r.running.len().max(r.results.len()), REPORTED_MAX, "work items") => rule_only
     CheckAccessLog = "CHECK_ACCESS_LOG", Probe, S3Gateway, Cluster, NO_LIST => rule_only
     ReportAccessLog = "REPORT_ACCESS_LOG", Probe, S3Gateway, Cluster, NO_LIST => rule_only
+    IssueWorkKeys(om::IssueSegmentKeys) = "ISSUE_WORK_KEYS", Probe, Gateway, Cluster, NO_LIST => rule_only
     RewriteWork(om::RewriteKey) = "REWRITE_WORK", Change, Gateway, key(&r.bucket, &r.key), NO_LIST => rule_only
 }
