@@ -3,6 +3,7 @@
 use memchr::memmem::Finder;
 use ozone_client::proto::scm::v1::AuditFilter;
 use ozone_common::time::{LATEST_MS, Utc};
+use ozone_iam::plain_name;
 use ozone_om::PREFIX_RESTORE;
 use ozone_s3_gateway::decode_url_path;
 
@@ -77,11 +78,16 @@ impl<'a> Matcher<'a> {
                     && field("role") == S3_GATEWAY
                     && meanings(field("resource"), wanted).any(|it| is_related(&it))
         };
-        (user.is_empty() || [field("user"), field("real_user")].contains(&user.as_str()))
+        (user.is_empty() || [field("user"), field("real_user")].iter().any(|name| is_person(name, user)))
             && (access_key.is_empty() || [field("access_key"), field("origin_key")].contains(&access_key.as_str()))
             && (operations.is_empty() || operations.iter().any(|text| simplify(op).contains(&simplify(text))))
             && (paths.is_empty() || op == LOSE_CHANGES || paths.iter().any(concerns))
     }
+}
+
+/// Returns whether `name` is the user `wanted`, or her user in a tenant. All tenants' users of a name are one person.
+fn is_person(name: &str, wanted: &str) -> bool {
+    name == wanted || name.split_once('$').and_then(|(tenant, _)| plain_name(name, tenant)) == Some(wanted)
 }
 
 /// Returns the paths near `wanted` for which the path of a URL can stand. The URL does not name its volume, and may

@@ -88,6 +88,16 @@ fn a_path_finds_what_has_changed_it() {
 }
 
 #[test]
+fn a_name_finds_its_users_in_tenants() {
+    let (_directory, log) = new_log();
+    let users = ["fay", "acme$fay", "bob real_user=beta$fay", "fay$bob", "acme$fayette", "oidc:a$fay", "$fay"];
+    users.iter().zip(1..).for_each(|(user, ms)| append(&log, &line(ms, &format!("user={user} op=COMMIT_KEY"))));
+    for (user, expected) in [("fay", vec![1, 2, 3]), ("acme$fay", vec![2])] {
+        assert_eq!(read(&log, &AuditFilter { user: user.into(), ..AuditFilter::default() }, None, 0).0, expected);
+    }
+}
+
+#[test]
 fn a_path_finds_the_urls_that_release_0_3_recorded() {
     let (_directory, log) = new_log();
     let records = [

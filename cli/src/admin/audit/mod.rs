@@ -35,7 +35,7 @@ pub struct Audit {
     /// renames and restores of the directories above it
     #[arg(long, value_parser = parse_path)]
     path: Option<Address>,
-    /// Show the requests of this user, including those that she made as another
+    /// Show the requests of this user, including those that she made as another or as TENANT$NAME
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// Show the requests that were made with the access key of this ID, or with its sessions and tokens. Allowed reads
