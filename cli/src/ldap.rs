@@ -1,5 +1,6 @@
 //! `ozone ldap`: tests the settings of the LDAP directory, without an OM.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -69,6 +70,7 @@ async fn look_up(directory: &Directory, local_users: &[String], name: String) ->
         Err(error) => (Vec::new(), Some(error.message)),
     };
     let Account { dn, id, groups, .. } = account;
+    let groups = Vec::from_iter(BTreeSet::from_iter(groups.into_iter().flat_map(|group| group.names)));
     Row { name, error, is_local: false, dn: Some(dn), id, groups, ignored, ignored_error }
 }
 

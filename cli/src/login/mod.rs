@@ -181,17 +181,18 @@ impl Whoami {
             let caller = connection.client.get_caller(&connection.context(), om::GetCaller {}).await?;
             Ok((caller, connection.credential_source().to_owned()))
         })?;
-        let om::CallerInfo { user, groups, admin, expires_ms, real_user } = caller;
+        let om::CallerInfo { user, groups, admin, expires_ms, real_user, unconfirmed_groups } = caller;
         let expires = render::optional_time(expires_ms);
         let real_user = Some(real_user).filter(|name| !name.is_empty());
         let value = json!({
             "user": user, "groups": groups, "admin": admin, "credential": source, "expires": expires,
-            "realUser": real_user,
+            "realUser": real_user, "unconfirmedGroups": unconfirmed_groups,
         });
         let fields = [
             ("User", Some(user)),
             ("Real user", real_user),
             ("Groups", Some(groups.join(", "))),
+            ("Unconfirmed groups", Some(unconfirmed_groups.join(", ")).filter(|names| !names.is_empty())),
             ("Admin", Some(if admin { "yes" } else { "no" }.to_owned())),
             ("Credential", Some(source)),
             ("Expires", expires),

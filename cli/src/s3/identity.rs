@@ -45,6 +45,9 @@ pub enum Group {
         users: Vec<String>,
     },
     /// Let a deleted group have users again, who get all that files and rules give to its name
+    ///
+    /// This also confirms the entries of the LDAP directory that now have the name. The members of a new entry then get
+    /// the name's grants, and those of a renamed one lose the denies of its former name.
     Resume {
         /// Name of the group
         group: String,
@@ -132,10 +135,8 @@ pub async fn fetch_page(
 ) -> Result<Page<om::Identity>> {
     let prefix = prefix.to_owned();
     let start_after = String::from_utf8(start)?;
-    let list = connection
-        .client
-        .list_identities(&connection.context(), om::ListIdentities { groups, prefix, start_after, limit })
-        .await?;
+    let request = om::ListIdentities { groups, prefix, start_after, limit, of_directory: false };
+    let list = connection.client.list_identities(&connection.context(), request).await?;
     let next = list.identities.last().filter(|_| list.truncated).map(|last| last.name.clone().into_bytes());
     Ok(Page { entries: list.identities, next })
 }
@@ -166,12 +167,40 @@ pub(super) fn info(cluster: &ClusterArgs, output: Output, identity: IdentityName
     cluster.run(Manager::Om, None, async |connection| {
         let first =
             fetch_page(&connection, identity.is_group, &identity.name, Vec::new(), 1).await?.entries.into_iter().next();
+        let mut found = Vec::from_iter(first);
+        if identity.is_group {
+            let request = om::ListIdentities { prefix: identity.name.clone(), ..directory_groups() };
+            let recorded = connection.client.list_identities(&connection.context(), request).await?.identities;
+            found.extend(recorded.into_iter().filter(is_unconfirmed));
+        }
         let kind = if identity.is_group { "group" } else { "user" };
-        let found = first.filter(|found| found.name == identity.name).ok_or_else(|| {
+        let found = found.into_iter().rfind(|found| found.name == identity.name).ok_or_else(|| {
             Error::new(ErrorCode::EntityNotFound, format!("{kind} `{}` has no policies or memberships", identity.name))
         })?;
         Ok(output.show(&IdentityJson::from(&found), || describe(&found))?)
     })
+}
+
+/// Returns the request for the first page of the LDAP directory's groups.
+fn directory_groups() -> om::ListIdentities {
+    om::ListIdentities { groups: true, of_directory: true, ..Default::default() }
+}
+
+const fn is_unconfirmed(group: &om::Identity) -> bool {
+    group.is_replaced || !group.former_names.is_empty()
+}
+
+/// Returns the names of the groups that have a new or renamed entry in the LDAP directory.
+pub(super) async fn unconfirmed_groups(connection: &Connection) -> Result<Vec<String>> {
+    let (mut names, mut request) = (Vec::new(), directory_groups());
+    loop {
+        let page = connection.client.list_identities(&connection.context(), request.clone()).await?;
+        request.start_after = page.identities.last().map(|last| last.name.clone()).unwrap_or_default();
+        names.extend(page.identities.into_iter().filter(is_unconfirmed).map(|group| group.name));
+        if !page.truncated {
+            return Ok(names);
+        }
+    }
 }
 
 /// Joins names with spaces, and quotes those that contain one.
@@ -198,6 +227,11 @@ fn describe(identity: &om::Identity) -> String {
     if !identity.access_keys.is_empty() {
         pairs.push(("Access keys", names(&identity.access_keys)));
     }
+    if identity.is_replaced {
+        pairs.push(("State", "unconfirmed, because the name belongs to a new entry of the directory".to_owned()));
+    }
+    pairs.extend(identity.inheritance.iter().map(|item| ("Would inherit", render::name(item.as_bytes()))));
+    pairs.extend(identity.former_names.iter().map(|name| ("Keeps denies of", render::name(name.as_bytes()))));
     render::pairs(pairs)
 }
 
@@ -215,6 +249,12 @@ struct IdentityJson<'a> {
     access_keys: &'a [String],
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_restricted: bool,
+    /// What a new entry of the directory would inherit.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    inheritance: &'a [String],
+    /// The former names of a renamed entry of the directory, whose denies still apply.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    former_names: &'a [String],
 }
 
 impl<'a> From<&'a om::Identity> for IdentityJson<'a> {
@@ -227,6 +267,8 @@ impl<'a> From<&'a om::Identity> for IdentityJson<'a> {
             groups: others.filter(|_| !identity.group),
             access_keys: &identity.access_keys,
             is_restricted: identity.is_restricted,
+            inheritance: &identity.inheritance,
+            former_names: &identity.former_names,
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use anyhow::Result;
 use clap::Subcommand;
-use ozone_client::proto::om::v1::{self as om, UserChange};
+use ozone_client::proto::om::v1::{self as om, IdentityChange, UserChange};
 use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
+use serde_json::json;
 
 use super::identity::{self, IdentityName, ListArgs};
 use crate::confirm::confirm;
@@ -43,7 +44,7 @@ pub enum Command {
         /// Name of the user
         #[arg(required_unless_present = "new_entries")]
         user: Option<String>,
-        /// List and confirm all users who have a new entry, as after a migration of the directory
+        /// List and confirm all users and groups that have a new entry, as after a migration of the directory
         #[arg(long, conflicts_with = "user")]
         new_entries: bool,
         /// Do not ask for confirmation of --new-entries
@@ -124,16 +125,16 @@ fn change(cluster: &ClusterArgs, output: Output, user: &str, change: UserChange,
     })
 }
 
-/// Confirms the users whose names belong to new entries of the directory. It ends no suspension.
+/// Confirms the users and groups whose names belong to new entries of the directory. It ends no suspension.
 fn resume_new_entries(cluster: &ClusterArgs, output: Output, is_confirmed: bool) -> Result<()> {
-    let replaced = cluster.run(Manager::Om, None, async |connection| {
+    let (replaced, groups) = cluster.run(Manager::Om, None, async |connection| {
         let (mut replaced, mut request) = (Vec::new(), om::ListUsers { of_directory: true, ..Default::default() });
         loop {
             let page = connection.client.list_users(&connection.context(), request.clone()).await?;
             request.start_after = page.users.last().map(|last| last.name.clone()).unwrap_or_default();
             replaced.extend(page.users.into_iter().filter(|user| user.is_replaced));
             if !page.truncated {
-                return Ok(replaced);
+                return Ok((replaced, identity::unconfirmed_groups(&connection).await?));
             }
         }
     })?;
@@ -146,16 +147,25 @@ fn resume_new_entries(cluster: &ClusterArgs, output: Output, is_confirmed: bool)
             names(&suspended)
         ));
     }
-    if !is_confirmed && !users.is_empty() {
-        confirm(&format!("This gives the keys and files of these users to their new entries: {}", names(&users)))?;
+    let group_names = Vec::from_iter(groups.iter().map(|name| render::name(name.as_bytes()))).join(", ");
+    let effects = [("the keys and files of these users", names(&users)), ("the grants of these groups", group_names)];
+    let effects = effects.into_iter().filter(|(_, names)| !names.is_empty());
+    let effects = Vec::from_iter(effects.map(|(what, names)| format!("{what} to their new entries: {names}")));
+    if !is_confirmed && !effects.is_empty() {
+        confirm(&format!("This gives {}", effects.join("; and ")))?;
     }
     cluster.run(Manager::Om, None, async |connection| {
         for user in &users {
             let request = om::ChangeUser { user: user.name.clone(), change: UserChange::ResumeUser.into() };
             connection.client.change_user(&connection.context(), request).await?;
         }
-        let resumed = Vec::from_iter(users.iter().map(|user| &user.name));
-        Ok(output.show(&resumed, || format!("users resumed: {}", resumed.len()))?)
+        for name in groups.iter().cloned() {
+            let change = IdentityChange::ResumeGroup.into();
+            let request = om::ChangeIdentity { name, group: true, change, what: String::new() };
+            connection.client.change_identity(&connection.context(), request).await?;
+        }
+        let resumed = json!({ "users": Vec::from_iter(users.iter().map(|user| &user.name)), "groups": groups });
+        Ok(output.show(&resumed, || format!("users resumed: {}, groups resumed: {}", users.len(), groups.len()))?)
     })
 }
 
@@ -221,6 +231,9 @@ fn describe(user: &om::UserInfo) -> String {
         ("Policies", identity::policies(&user.policies, user.is_restricted)),
         ("Groups", identity::names(&user.groups)),
     ];
+    if !user.unconfirmed_groups.is_empty() {
+        pairs.push(("Unconfirmed groups", identity::names(&user.unconfirmed_groups)));
+    }
     pairs.extend(user.inheritance.iter().map(|item| ("Would inherit", render::name(item.as_bytes()))));
     let pairs = render::pairs(pairs);
     if user.access_keys.is_empty() {
@@ -256,6 +269,8 @@ struct UserJson<'a> {
     /// What a new entry of the directory would inherit.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     inheritance: &'a [String],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    unconfirmed_groups: &'a [String],
 }
 
 /// The JSON output for an access key.
@@ -288,6 +303,7 @@ impl<'a> From<&'a om::UserInfo> for UserJson<'a> {
             is_suspended: user.is_suspended,
             is_restricted: user.is_restricted,
             inheritance: &user.inheritance,
+            unconfirmed_groups: &user.unconfirmed_groups,
         }
     }
 }

@@ -115,12 +115,7 @@ def test_all_entries_are_recorded_despite_the_size_limit(slapd, directory, clean
     add_all()
     settings = [*slapd.settings(), f"om.local_users={[getpass.getuser()]}"]
     testbed = cleanup.enter_context(secure_cluster(directory, settings))
-
-    def has_listed():
-        tasks = json.loads(testbed.ozone("admin", "task", "list", "--role=om", "--json"))["tasks"]
-        return any(it["steps"] > 0 for it in tasks if it["name"] == "LDAP entries")
-
-    wait_for("the users are listed", has_listed)
+    wait_for("the users are listed", lambda: testbed.task("LDAP entries")["steps"] > 0)
     output(slapd.client("ldapdelete", *map(slapd.user_dn, users)))
     add_all()
     question = testbed.attempt("s3", "user", "resume", "--new-entries").stderr
@@ -131,6 +126,7 @@ def test_one_command_confirms_a_migrated_directory(slapd, directory, cleanup):
     users = ["ann", "bob", "cat", "dan", "eve"]
     for user in users:
         slapd.add_user(user)
+    slapd.add_group("staff", slapd.user_dn("ann"))
     settings = [*slapd.settings(), f"om.local_users={[getpass.getuser()]}"]
     testbed = cleanup.enter_context(secure_cluster(directory, settings))
     testbed.create_bucket("lake", "a")
@@ -144,11 +140,17 @@ def test_one_command_confirms_a_migrated_directory(slapd, directory, cleanup):
         return "eve" in testbed.attempt("s3", "user", "resume", "--new-entries").stderr
 
     wait_for("the entry of a bucket's owner is recorded", is_eve_refused)
+    assert can_read(clients["ann"], "lake", "a")
     for user in users[:3]:
         replace(slapd, user)
+    slapd.delete_group("staff")
+    slapd.add_group("staff", slapd.user_dn("ann"))
     expect_within_cache_time(lambda: readers(clients, "a"), ["dan"])
     assert_failed(testbed.attempt("s3", "user", "resume", "--new-entries"), "ann, bob, eve")
+    assert_failed(testbed.attempt("s3", "user", "resume", "--new-entries"), "groups to their new entries: staff")
     assert readers(clients, "a") == ["dan"]
     result = testbed.attempt("s3", "user", "resume", "--new-entries", "--yes", "--json")
-    assert json.loads(output(result)) == ["ann", "bob", "eve"] and "stay refused: cat" in result.stderr
+    assert json.loads(output(result)) == {"users": ["ann", "bob", "eve"], "groups": ["staff"]}
+    assert "stay refused: cat" in result.stderr
+    assert "Unconfirmed" not in testbed.ozone("s3", "user", "info", "ann")
     expect_within_cache_time(lambda: readers(clients, "a"), ["ann", "bob", "dan"])

@@ -115,6 +115,9 @@ class LdapServer:
         """Adds a group with the given entries as its members. OpenLDAP allows no empty group."""
         self.add(self.group_dn(name), objectClass=self.group_class, cn=name, member=[self.admin_dn, *members])
 
+    def delete_group(self, name):
+        output(self.client("ldapdelete", self.group_dn(name)))
+
     def join(self, group, member):
         self.modify(self.group_dn(group), "add", "member", member)
 
@@ -170,7 +173,8 @@ dynlist-attrset groupOfURLs memberURL member
 class Slapd(LdapServer):
     """OpenLDAP with dynamic groups, and with a policy that locks an account after `FAILURES_MAX` wrong passwords.
 
-    The user `blind` cannot see when wrong passwords were sent.
+    The user `blind` cannot see when wrong passwords were sent. The configuration omits the lines that start with one of
+    the texts `without`.
     """
 
     FAILURES_MAX = 3
@@ -179,17 +183,18 @@ class Slapd(LdapServer):
     # A client that succeeds after any successful bind.
     probe = ["ldapwhoami"]
 
-    def __init__(self, directory, _cleanup, address="127.0.0.1"):
+    def __init__(self, directory, _cleanup, address="127.0.0.1", without=()):
         super().__init__(directory, address, free_ports(2))
         config = directory / "slapd.conf"
-        config.write_text(
-            SLAPD_CONF.format(root=self.openldap, directory=directory, base=BASE, password=SERVICE_PASSWORD)
-        )
+        text = SLAPD_CONF.format(root=self.openldap, directory=directory, base=BASE, password=SERVICE_PASSWORD)
+        config.write_text("".join(line for line in text.splitlines(True) if not line.startswith(without)))
+        self.has_policies = "moduleload ppolicy" not in without
         self.command = [tool("slapd"), "-d", "none", "-f", config, "-h", f"{self.url} {self.start_tls_url}"]
 
     def populate(self):
         self.add(BASE, objectClass="domain", dc="o3")
-        self.add_policy(DEFAULT_POLICY)
+        if self.has_policies:
+            self.add_policy(DEFAULT_POLICY)
         super().populate()
 
     def add_policy(self, dn, **limits):

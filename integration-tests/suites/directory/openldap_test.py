@@ -145,3 +145,8 @@ def test_connects_to_an_ipv6_address(openldap_installed, directory, cleanup):
     slapd = cleanup.enter_context(Slapd(directory, cleanup, "::1"))
     found = report(slapd, 0, "o3", urls=[slapd.url, slapd.start_tls_url])
     assert [server["error"] for server in found["servers"]] == [None, None]
+
+
+def test_a_locked_password_disables_the_account_if_its_hash_is_readable(slapd):
+    slapd.add_user("ann", "{CRYPT}!$6$salt$hash")
+    assert report(slapd, 5, "ann", bind_dn=slapd.admin_dn)["users"][0]["error"].endswith("is disabled")

@@ -1,6 +1,7 @@
 """After random changes in OpenLDAP, a user's key works exactly if the server accepts her bind, lockouts apart.
 
-A new entry under an earlier one's name counts only after an admin has resumed the name.
+A new entry under an earlier one's name counts only after an admin has resumed the name. Until then, a new group gives
+nothing, and denies what it would deny otherwise.
 
 `PROPTEST_RNG_SEED` repeats a run.
 """
@@ -14,13 +15,14 @@ from random import Random
 import pytest
 
 from harness import SEED
+from harness.wait import wait_for
 from suites.directory.clients import S3, sts_login
 from suites.directory.ldap_servers import BASE, DEFAULT_POLICY, PASSWORD, PEOPLE
-from suites.directory.policies import allow, path
+from suites.directory.policies import allow, deny, path
 from suites.directory.testbed import CACHE_TIME, can_read, secure_cluster, write_policies
 
 USERS = [f"user{number}" for number in range(16)]
-# Each group's attribute for its members. Ranger lets `readers` read `sales/a`.
+# Each group's attribute for its members. Ranger lets `readers` read `sales/a`, and denies `plain` `kept/a`.
 GROUPS = {"readers": "member", "plain": "member", "unique": "uniqueMember", "posix": "memberUid"}
 DYNAMIC = "dynamic"
 PERMANENT_LOCKS = ["000001010000Z", "00000101000000Z", "0000010100Z", "00000101000000.0Z", "19700101000000Z"]
@@ -46,16 +48,30 @@ class Changes:
         self.passwords, self.memberships, self.replaced = {}, set(), set()
         slapd.modify(DEFAULT_POLICY, "add", "pwdMaxAge", DAY)
         self.policies = [slapd.add_policy(f"cn={name},{BASE}", **limits) for name, limits in POLICIES.items()]
-        slapd.add_group("readers")
-        slapd.add_group("plain")
-        slapd.add(slapd.group_dn("unique"), objectClass="groupOfUniqueNames", uniqueMember=slapd.admin_dn)
-        slapd.add(slapd.group_dn("posix"), objectClass="posixGroup", gidNumber="1")
-        url = f"ldap:///{PEOPLE}??sub?(description={DYNAMIC})"
-        slapd.add(slapd.group_dn(DYNAMIC), objectClass="groupOfURLs", memberURL=url)
+        self.replaced_groups = set()
+        for group in [*GROUPS, DYNAMIC]:
+            self.create_group(group)
         for group in ("unique", "posix", DYNAMIC):
             self.toggle("readers", group)
         for user in USERS:
             self.create(user)
+
+    def create_group(self, group):
+        """Adds a group's entry with the members that it should have."""
+        members = [self.value(group, member) for it, member in sorted(self.memberships) if it == group]
+        with_admin = [self.slapd.admin_dn, *members]
+        attributes = {
+            "unique": {"objectClass": "groupOfUniqueNames", "uniqueMember": with_admin},
+            "posix": {"objectClass": "posixGroup", "gidNumber": "1", "memberUid": members},
+            DYNAMIC: {"objectClass": "groupOfURLs", "memberURL": f"ldap:///{PEOPLE}??sub?(description={DYNAMIC})"},
+        }.get(group, {"objectClass": "groupOfNames", "member": with_admin})
+        self.slapd.add(self.slapd.group_dn(group), **attributes)
+
+    def replace_group(self):
+        group = self.random.choice([*GROUPS, DYNAMIC])
+        self.slapd.delete_group(group)
+        self.create_group(group)
+        self.replaced_groups.add(group)
 
     def create(self, user):
         self.slapd.add_user(user)
@@ -118,9 +134,13 @@ class Changes:
         if group == DYNAMIC:
             self.slapd.set(member, "description", [DYNAMIC] if is_member else [])
             return
-        dn = self.slapd.user_dn(member) if member in USERS else self.slapd.group_dn(member)
-        value = member if group == "posix" else dn
+        value = self.value(group, member)
         self.slapd.modify(self.slapd.group_dn(group), "add" if is_member else "delete", GROUPS[group], value)
+
+    def value(self, group, member):
+        """Returns the value with which a group lists a member."""
+        dn = self.slapd.user_dn(member) if member in USERS else self.slapd.group_dn(member)
+        return member if group == "posix" else dn
 
     def change(self, user):
         """Returns the name of the change."""
@@ -139,11 +159,11 @@ class Changes:
         is_hasty = self.slapd.values(user, "pwdPolicySubentry") == [f"cn=hasty,{BASE}"]
         return not (is_hasty or self.slapd.values(user, "pwdGraceUseTime") or self.slapd.values(user, "pwdReset"))
 
-    def is_reader(self, user):
+    def groups_of(self, user, without=frozenset()):
         found = {user}
-        while new := {group for group, member in self.memberships if member in found} - found:
+        while new := {group for group, member in self.memberships if member in found} - found - without:
             found |= new
-        return "readers" in found
+        return found
 
     def send_wrong_passwords(self, user):
         """Returns whether that has locked out the user."""
@@ -158,16 +178,24 @@ def test_keys_work_exactly_if_the_server_accepts_the_bind(slapd, directory, clea
     random = Random(SEED)
     changes, history, outcomes = Changes(slapd, random), {user: [] for user in USERS}, Counter()
     policy = allow(1, path("/sales"), "read execute", groups=["readers"])
+    denial = deny(2, path("/kept"), "read", groups=["plain"])
     settings = [*slapd.settings(default_policy=DEFAULT_POLICY), f"om.local_users={[getpass.getuser()]}"]
-    settings += write_policies(directory, "hadoop", "hdfs", 1, [policy])
+    settings += write_policies(directory, "hadoop", "hdfs", 1, [policy, denial])
     testbed = cleanup.enter_context(secure_cluster(directory, settings))
-    testbed.create_bucket("lake", "open/a", "sales/a", private=["sales"])
+    testbed.create_bucket("lake", "open/a", "sales/a", "kept/a", private=["sales"])
     testbed.bind("lake", "hadoop")
     clients = {user: S3(testbed.cluster, testbed.access_key(user)) for user in USERS}
     assert can_read(clients[USERS[0]], "lake", "open/a")
+    wait_for("the groups are listed", lambda: testbed.task("LDAP groups")["steps"] > 0)
 
     for number in range(rounds):
         changes.change_nesting()
+        changes.replace_group()
+        for group in sorted(changes.replaced_groups):
+            # The first round has an unconfirmed group, and the second has none.
+            if number == 1 or number > 1 and random.random() < 0.6:
+                testbed.ozone("s3", "group", "resume", group)
+                changes.replaced_groups.remove(group)
         for user in USERS:
             history[user] += [changes.change(user) for _ in range(3)]
         existing = sorted(changes.passwords)
@@ -182,14 +210,15 @@ def test_keys_work_exactly_if_the_server_accepts_the_bind(slapd, directory, clea
 
         for user in USERS:
             # A bind uses up a grace login and ends idleness, so it comes after the reads.
-            observed = [can_read(clients[user], "lake", key) for key in ("open/a", "sales/a")]
+            observed = [can_read(clients[user], "lake", key) for key in ("open/a", "sales/a", "kept/a")]
             if user in locked_out:
                 slapd.set(user, "pwdAccountLockedTime", [])
             works = changes.is_accepted(user) and user not in changes.replaced
-            expected = [works, works and changes.is_reader(user)]
+            is_reader = "readers" in changes.groups_of(user, without=changes.replaced_groups)
+            expected = [works, works and is_reader, works and "plain" not in changes.groups_of(user)]
             context = f"seed {SEED}, round {number}, {user} after {history[user][-12:]}"
             assert observed == expected, context
-            outcomes[*expected] += 1
+            outcomes[*expected[:2]] += 1
             if works and changes.can_log_in_again(user):
                 session = S3(testbed.cluster, sts_login(testbed.cluster, user, changes.passwords[user]))
                 assert can_read(session, "lake", "sales/a") == expected[1], context

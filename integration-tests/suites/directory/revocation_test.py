@@ -1,5 +1,6 @@
 """Changes in the directory end a user's access, whichever credential and protocol she uses."""
 
+import getpass
 import time
 
 import pytest
@@ -7,8 +8,8 @@ import pytest
 from harness.program import assert_failed, output
 from harness.wait import wait_for
 from suites.directory.clients import S3, Console, Hdfs, Refused, Unavailable, sts_login
-from suites.directory.ldap_servers import PASSWORD
-from suites.directory.testbed import CACHE_TIME, can_read
+from suites.directory.ldap_servers import PASSWORD, Slapd
+from suites.directory.testbed import CACHE_TIME, can_read, secure_cluster, write_policies
 
 
 def log_in_everywhere(testbed, user, password=PASSWORD):
@@ -89,6 +90,48 @@ def test_a_new_password_ends_what_came_from_the_old_one_and_no_key(testbed, ldap
     expect_within_cache_time(lambda: readers(reconnected(testbed, clients), "open/a"), of_key)
     later = log_in_everywhere(testbed, user, "Another-pass-2")
     assert readers(later, "open/a") == list(later)
+
+
+NO_OVERLAY = ("overlay ppolicy", "ppolicy_default")
+
+
+@pytest.mark.parametrize(
+    "without",
+    [(*NO_OVERLAY, "moduleload ppolicy", "access to attrs=pwdFailureTime", "lastbind"), NO_OVERLAY, ()],
+    ids=["plain", "module and lastbind", "overlay"],
+)
+def test_of_all_that_changes_an_entry_only_a_new_password_ends_logins(openldap_installed, directory, cleanup, without):
+    (directory / "slapd").mkdir()
+    slapd = cleanup.enter_context(Slapd(directory / "slapd", cleanup, without=without))
+    dn = slapd.add_user("ann")
+    settings = [*slapd.settings(), f"om.local_users={[getpass.getuser()]}"]
+    testbed = cleanup.enter_context(
+        secure_cluster(directory, settings + write_policies(directory, "hadoop", "hdfs", 1, []))
+    )
+    testbed.create_bucket("lake", "a")
+    testbed.bind("lake", "hadoop")
+    clients, of_key = log_in_everywhere(testbed, "ann"), ["access key", "delegation token"]
+
+    def expect_after_cache_time(expected):
+        time.sleep(CACHE_TIME)
+        assert readers(reconnected(testbed, clients), "a") == expected
+
+    expect_after_cache_time(list(clients))
+    slapd.add_group("staff", dn)
+    assert slapd.accepts("ann", PASSWORD)
+    last_login = time.time()
+    for _ in range(slapd.FAILURES_MAX):
+        assert not slapd.accepts("ann", "wrong")
+    expect_after_cache_time(list(clients))
+
+    wait_for("no change can be taken for the note of a login", lambda: time.time() > last_login + 6)
+    output(slapd.client("ldappasswd", "-s", "Another-pass-2", dn))
+    if not without:
+        slapd.set("ann", "pwdReset", [])
+    expect_after_cache_time(of_key)
+    later = log_in_everywhere(testbed, "ann", "Another-pass-2")
+    expect_after_cache_time(of_key)
+    assert readers(later, "a") == list(later)
 
 
 def test_only_an_admins_suspension_ends_the_logins_for_good(testbed, ldap, user):

@@ -60,6 +60,11 @@ class Testbed:
         assert (result.returncode == 5) == any(it["error"] for it in services), services
         return next(it for it in services if it["name"] == service)
 
+    def task(self, name):
+        """Returns what `ozone admin task list` shows about a task of the OM."""
+        tasks = json.loads(self.attempt("admin", "task", "list", "--role=om", "--json").stdout)["tasks"]
+        return next((it for it in tasks if it["name"] == name), {"steps": 0})
+
     def wait_for_version(self, service, version):
         def state():
             status = self.status(service)

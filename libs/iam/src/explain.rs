@@ -66,6 +66,19 @@ mod tests {
     use super::*;
     use crate::{Action, BucketAccess, EmptyContext, Policy, Reason, Requester};
 
+    #[test]
+    fn the_denies_of_a_policy_keep_their_positions() {
+        let deny = r#"{"Action":"s3:PutObject","Effect":"Deny","Resource":"*"}"#;
+        let allow = deny.replace("Deny", "Allow");
+        for (statements, position) in [(deny.to_owned(), 0), (format!("[{allow}, {deny}, {allow}]"), 1)] {
+            let document = crate::denies_of(&format!(r#"{{"Version": "2012-10-17", "Statement": {statements}}}"#));
+            assert!(Policy::parse_identity_policy(&document).is_ok(), "{document}");
+            assert!(document.contains("2012-10-17") && !document.contains("Allow"), "{document}");
+            assert!(statement_text(&document, position).unwrap().contains("s3:PutObject"), "{document}");
+        }
+        assert!(Policy::parse_identity_policy(&crate::denies_of("{}")).is_err());
+    }
+
     const PUBLIC: &str = r#"{"Statement": [
         {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/secret"},
         {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"}]}"#;

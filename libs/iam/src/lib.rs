@@ -58,7 +58,7 @@ pub use evaluator::{Caller, Evaluator, Observer, Query, Scope, Verdict};
 pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
 pub use place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
-pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, intersection};
+pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements, denies_of, intersection};
 pub use principal::{account_of, arn_of, federated_prefix, is_federated_name, is_plain_name, plain_name, short_name};
 pub use service::ServiceAction;
 pub use share::{Share, allow_both, way, with_shares};

@@ -1,5 +1,9 @@
 //! Validates policy documents and compiles them into statements that are fast to evaluate.
 
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
 use crate::action::{Action, ActionSet, Named, is_minio_action, is_service_name};
 use crate::authorize::{AccessRequest, Requester};
 use crate::condition::{Condition, EmptyContext, RequestContext};
@@ -19,6 +23,23 @@ const INTERSECTION: &str = r#"{"AllOf":["#;
 /// Returns the document of a session policy that allows only what both identity policies allow.
 pub fn intersection(one: &str, other: &str) -> String {
     format!("{INTERSECTION}{},{}]}}", without_mark(one), without_mark(other))
+}
+
+/// Returns the document of an identity policy that denies what `document` denies, and allows nothing. Each statement
+/// keeps its position. The result for an invalid document is invalid, and so denies everything.
+pub fn denies_of(document: &str) -> String {
+    const IDLE: &str = r#"{"Effect":"Deny","NotAction":"*","Resource":"*"}"#;
+    let rewrite = || {
+        let policy = Policy::parse_identity_policy(document).ok()?;
+        let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(without_mark(document)).ok()?;
+        let old = fields.remove("Statement")?;
+        let texts = serde_json::from_str::<Vec<&RawValue>>(old.get()).unwrap_or_else(|_| vec![&*old]);
+        let pairs = texts.into_iter().zip(&policy.statements);
+        let new = Vec::from_iter(pairs.map(|(text, it)| if it.effect == Effect::Deny { text.get() } else { IDLE }));
+        fields.insert("Statement".to_owned(), RawValue::from_string(format!("[{}]", new.join(","))).ok()?);
+        serde_json::to_string(&fields).ok()
+    };
+    rewrite().unwrap_or_default()
 }
 
 pub(crate) fn without_mark(text: &str) -> &str {

@@ -19,12 +19,15 @@ const REFUSALS: [u32; 4] = [19, 48, 49, 53];
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const NO_SUCH_OBJECT: u32 = 32;
 /// The control with which a server reports the state of a password (draft-behera-ldap-password-policy, section 6).
-const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
+pub(crate) const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
 
 /// A server's verdict on a password.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Bind {
-    Accepted,
+    /// The password is right. `has_policy` is whether the response has the control of the password policy.
+    Accepted {
+        has_policy: bool,
+    },
     /// The password is right, but its owner may only change it.
     MustChange,
     Refused,
@@ -66,7 +69,7 @@ impl Connection {
         let control = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
         match self.ldap.with_controls(control).simple_bind(dn, password).await.and_then(LdapResult::success) {
             Ok(result) if result.ctrls.iter().any(has_policy_error) => Ok(Bind::MustChange),
-            Ok(_) => Ok(Bind::Accepted),
+            Ok(it) => Ok(Bind::Accepted { has_policy: it.ctrls.iter().any(|it| it.1.ctype == PASSWORD_POLICY) }),
             Err(LdapError::LdapResult { result }) if REFUSALS.contains(&result.rc) => Ok(Bind::Refused),
             Err(error) => Err(failed(format_args!("failed to bind as `{dn}`: {error}"))),
         }

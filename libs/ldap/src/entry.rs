@@ -28,6 +28,11 @@ const PASSWORD_EXPIRY: &str = "msDS-UserPasswordExpiryTimeComputed";
 /// The obstacle of an expired password.
 pub(crate) const PASSWORD_EXPIRED: &str = "unusable until its expired password is changed";
 
+/// The attributes in which OpenLDAP and 389 Directory Server note a login, which changes the entry.
+const LOGIN_TIMES: [&str; 4] = ["authTimestamp", "lastLoginTime", "pwdFailureTime", "pwdLastSuccess"];
+/// The longest time from a login to the change that notes it.
+const LOGIN_NOTE_DELAY_MS: i64 = 5000;
+
 /// Converts a time of Active Directory to milliseconds since the Unix epoch.
 const fn of_ticks(ticks: i64) -> i64 {
     ticks / 10_000 - WINDOWS_EPOCH_MS
@@ -51,6 +56,7 @@ impl Entry {
     /// The attributes that the methods read from a user's entry.
     pub const USER_ATTRIBUTES: &[&str] = &[
         "accountExpires",
+        "authTimestamp",
         "entryUUID",
         "gidNumber",
         "ipaUniqueID",
@@ -59,6 +65,9 @@ impl Entry {
         "krbPrincipalExpiration",
         "krbPrincipalName",
         "krbPwdPolicyReference",
+        "lastLoginTime",
+        "modifiersName",
+        "modifyTimestamp",
         PASSWORD_EXPIRY,
         "nsAccountLock",
         "nsUniqueId",
@@ -80,6 +89,7 @@ impl Entry {
         "pwdUpdateTime",
         "shadowExpire",
         "userAccountControl",
+        "userPassword",
     ];
 
     pub fn dn(&self) -> &str {
@@ -151,7 +161,38 @@ impl Entry {
         Ok(latest.unwrap_or(0).max(0).cast_unsigned())
     }
 
-    pub fn is_of_active_directory(&self) -> bool {
+    /// Returns when somebody last edited the entry, or 0 if that is hidden, or if the server has since changed the
+    /// entry for a login or for a group's membership.
+    pub fn edited_ms(&self) -> Result<u64, Error> {
+        let modified_ms = self.time_ms("modifyTimestamp")?.unwrap_or(0);
+        // The plugins of 389 Directory Server, such as `memberOf`, make changes in their own names.
+        let is_plugin = |dn: &str| dn.replace(' ', "").to_lowercase().ends_with(",cn=plugins,cn=config");
+        let mut is_edit = self.texts("modifiersName").any(|dn| !is_plugin(dn));
+        for attribute in LOGIN_TIMES {
+            is_edit &= self.times_ms(attribute)?.iter().all(|login_ms| modified_ms - login_ms > LOGIN_NOTE_DELAY_MS);
+        }
+        Ok(if is_edit { modified_ms.max(0).cast_unsigned() } else { 0 })
+    }
+
+    /// Returns whether the server shows the hash of the password, as it does to its admin.
+    pub fn shows_password(&self) -> bool {
+        !self.values("userPassword").is_empty()
+    }
+
+    /// Returns whether each hash of the password has the mark with which `passwd -l` locks it, as in `{CRYPT}!`.
+    fn has_locked_password(&self) -> bool {
+        let is_locked = |hash: &Vec<u8>| {
+            hash.starts_with(b"{") && hash.split(|byte| *byte == b'}').nth(1).is_some_and(|rest| rest.starts_with(b"!"))
+        };
+        self.shows_password() && self.values("userPassword").iter().all(is_locked)
+    }
+
+    /// Returns whether the entry has the kind of ID that Active Directory gives.
+    pub fn has_guid(&self) -> bool {
+        !self.values(GUID).is_empty()
+    }
+
+    fn is_of_active_directory(&self) -> bool {
         !self.values("objectSid").is_empty()
     }
 
@@ -170,6 +211,7 @@ impl Entry {
         }
         let is_disabled = self.number("userAccountControl")?.is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
             || self.is_true("nsAccountLock")
+            || self.has_locked_password()
             || self.time_ms("pwdAccountLockedTime")?.is_some_and(|ms| LOCKED_FOR_GOOD_MS.contains(&ms));
         let has_passed = |ms: i64| i128::from(ms) <= i128::from(now_ms);
         // Only `pwdEndTime` has no value that stands for "never".
@@ -237,6 +279,10 @@ mod tests {
             ("krbPrincipalExpiration", "19700101000000Z", None),
             ("krbPrincipalExpiration", "20270101000001Z", None),
             ("krbPrincipalExpiration", "20261231235959Z", Some("expired")),
+            ("userPassword", "{CRYPT}!$6$salt$hash", Some("disabled")),
+            ("userPassword", "{SSHA}!aGFzaA==", Some("disabled")),
+            ("userPassword", "{CRYPT}*", None),
+            ("userPassword", "!clear}!", None),
             ("shadowExpire", "-1", None),
             ("shadowExpire", "20820", None),
             ("shadowExpire", "20819", Some("expired")),
@@ -257,6 +303,22 @@ mod tests {
         ] {
             assert_eq!(entry(&[(name, value)]).password_changed_ms(), Ok(time_ms), "{name}: {value}");
         }
+    }
+
+    #[test]
+    fn a_change_that_the_server_makes_by_itself_is_no_edit() {
+        let modified = ("modifyTimestamp", "20270101000000Z");
+        for (name, value, time_ms) in [
+            ("pwdLastSuccess", "20261231235900Z", NOW_MS),
+            ("pwdLastSuccess", "20270101000000Z", 0),
+            ("authTimestamp", "20261231235959Z", 0),
+            ("lastLoginTime", "20270101000000Z", 0),
+            ("modifiersName", "cn=MemberOf Plugin,cn=plugins,cn=config", 0),
+        ] {
+            let found = entry(&[modified, ("modifiersName", "cn=admin"), (name, value)]).edited_ms();
+            assert_eq!(found, Ok(time_ms), "{name}: {value}");
+        }
+        assert_eq!(entry(&[modified]).edited_ms(), Ok(0));
     }
 
     #[test]

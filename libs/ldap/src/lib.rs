@@ -17,6 +17,7 @@ mod start_tls;
 mod time;
 mod transport;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,6 +27,7 @@ use ozone_common::{Error, ErrorCode};
 
 use self::connection::Bind;
 use self::entry::Entry;
+pub use self::groups::Group;
 use self::groups::Groups;
 pub use self::listing::Listing;
 use self::server::{Server, Session};
@@ -35,7 +37,7 @@ pub use self::settings::Settings;
 pub const TEXT_MAX: usize = 1024;
 
 /// A user's entry in the directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Account {
     /// The entry's distinguished name.
     pub dn: String,
@@ -47,8 +49,11 @@ pub struct Account {
     pub obstacle: Option<&'static str>,
     /// When the password was last set, in milliseconds since the Unix epoch, or 0 if the server does not show that.
     pub password_changed_ms: u64,
-    /// The names of the user's groups, including nested ones, sorted.
-    pub groups: Vec<String>,
+    /// Whether the server records no such time, so that `password_changed_ms` is that of the entry's last edit. It is
+    /// 0 again after the server has changed the entry by itself, for example for a login.
+    pub is_password_time_inferred: bool,
+    /// The user's groups, including nested ones.
+    pub groups: Vec<Group>,
 }
 
 /// The client of a directory.
@@ -135,6 +140,31 @@ impl Directory {
         .await
     }
 
+    /// Returns a user's groups, apart from those that she is in only through the groups with the DNs `ends`.
+    ///
+    /// # Errors
+    /// Those of [`Self::find`].
+    pub async fn groups_up_to(&self, user: &str, ends: &BTreeSet<String>) -> Result<Vec<Group>, Error> {
+        self.on_any_server(|_, session| async move {
+            let Some(entry) = self.entry_of(&session, user).await? else { return Ok(Vec::new()) };
+            Groups { session: &session, settings: &self.settings, user: &entry }.find(ends).await
+        })
+        .await
+    }
+
+    /// Returns all groups that have one of `names`, and perhaps some with another spelling.
+    ///
+    /// # Errors
+    /// Those of [`Self::find`].
+    pub async fn groups_named(&self, names: &BTreeSet<String>) -> Result<Vec<Group>, Error> {
+        let mut found = Vec::new();
+        for names in Vec::from_iter(names).chunks(groups::NAMES_PER_SEARCH) {
+            let search = |_, session: Arc<Session>| async move { groups::named(&session, &self.settings, names).await };
+            found.extend(self.on_any_server(search).await?);
+        }
+        Ok(found)
+    }
+
     async fn look_up(&self, user: &str, password: Option<&str>) -> Result<Option<Account>, Error> {
         if user.is_empty() || user.len() > TEXT_MAX || user.contains(char::is_control) {
             return Ok(None);
@@ -144,7 +174,7 @@ impl Directory {
             let Some(password) = password else { return Ok(Some(account)) };
             let verdict = server.connect().await?.bind(&account.dn, password).await?;
             Ok(match verdict {
-                Bind::Accepted => Some(account),
+                Bind::Accepted { .. } => Some(account),
                 Bind::MustChange => Some(Account { obstacle: account.obstacle.or(Some(MUST_CHANGE)), ..account }),
                 Bind::Refused => None,
             })
@@ -210,11 +240,14 @@ impl Directory {
         if obstacle.is_none() {
             obstacle = dirsrv::obstacle(&session.connection, &entry, now_ms.cast_signed()).await?;
         }
-        let groups = Groups { session, settings: &self.settings, user: &entry }.names().await?;
+        let groups = Groups { session, settings: &self.settings, user: &entry }.find(&BTreeSet::new()).await?;
+        let recorded_ms = entry.password_changed_ms()?;
+        let is_password_time_inferred = recorded_ms == 0 && session.may_lack_password_time(&entry);
         Ok(Some(Account {
             dn: entry.dn().to_owned(),
             id: entry.id(),
-            password_changed_ms: entry.password_changed_ms()?,
+            password_changed_ms: if is_password_time_inferred { entry.edited_ms()? } else { recorded_ms },
+            is_password_time_inferred,
             name: self.settings.spell(name.unwrap_or(user)),
             obstacle,
             groups,

@@ -3,7 +3,7 @@
 use ldap3::ldap_escape;
 use ozone_common::Error;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, PASSWORD_POLICY};
 
 /// The classes that can have `uniqueMember` although their definitions do not name it. The second is a dynamic group.
 const OPEN_CLASSES: [&str; 2] = ["extensibleObject", "groupOfURLs"];
@@ -20,16 +20,24 @@ pub(crate) struct Schema {
     pub names_default_policy: bool,
     /// Whether the server is 389 Directory Server without FreeIPA.
     pub is_of_389: bool,
+    /// Whether the server is OpenLDAP.
+    pub is_of_openldap: bool,
+    /// Whether the server supports password policies. OpenLDAP says so even if no database has the overlay `ppolicy`.
+    pub supports_policies: bool,
 }
 
 impl Schema {
     pub async fn read(connection: &Connection) -> Result<Self, Error> {
-        let root = connection.read("", "(objectClass=*)", &["subschemaSubentry"]).await?;
-        let Some(dn) = root.as_ref().and_then(|root| root.texts("subschemaSubentry").next()) else {
-            return Ok(Self::default());
+        let attributes = ["subschemaSubentry", "objectClass", "supportedControl"];
+        let Some(root) = connection.read("", "(objectClass=*)", &attributes).await? else { return Ok(Self::default()) };
+        let schema = match root.texts("subschemaSubentry").next() {
+            Some(dn) => connection.read(dn, "(objectClass=subschema)", &["objectClasses"]).await?,
+            None => None,
         };
-        let schema = connection.read(dn, "(objectClass=subschema)", &["objectClasses"]).await?;
-        Ok(Self::of(&Vec::from_iter(schema.iter().flat_map(|schema| schema.texts("objectClasses")))))
+        let is_of_openldap = root.texts("objectClass").any(|class| class == "OpenLDAProotDSE");
+        let supports_policies = root.texts("supportedControl").any(|control| control == PASSWORD_POLICY);
+        let classes = Vec::from_iter(schema.iter().flat_map(|schema| schema.texts("objectClasses")));
+        Ok(Self { is_of_openldap, supports_policies, ..Self::of(&classes) })
     }
 
     fn of(classes: &[&str]) -> Self {
@@ -39,6 +47,7 @@ impl Schema {
             // The overlay `ppolicy` got this class in the same release.
             names_default_policy: has("pwdHashingPolicy"),
             is_of_389: has("nsslapdPlugin") && !has("ipaObject"),
+            ..Self::default()
         }
     }
 }

@@ -16,6 +16,7 @@ use ozone_http_client::TlsConfig;
 use parking_lot::Mutex;
 
 use crate::connection::{Bind, Connection};
+use crate::entry::Entry;
 use crate::schema::Schema;
 use crate::{Settings, failed};
 
@@ -30,9 +31,22 @@ pub(crate) struct Session {
     pub schema: Schema,
     /// Whether the server has recorded this login, as OpenLDAP does with `lastbind`. A new password removes the record.
     pub records_logins: bool,
+    /// Whether the server has answered this login without the control of the password policy.
+    lacks_policy: bool,
     password: Option<String>,
     /// The boot time of the login.
     opened: Duration,
+}
+
+impl Session {
+    /// Returns whether the server may give `user` a new password without recording the time.
+    ///
+    /// OpenLDAP records it with the overlay `ppolicy`, which answers the login of everybody but the server's admin.
+    /// 389 Directory Server records it only with a setting that it hides.
+    pub fn may_lack_password_time(&self, user: &Entry) -> bool {
+        let lacks_overlay = !self.schema.supports_policies || self.lacks_policy && !user.shows_password();
+        self.schema.is_of_openldap && lacks_overlay || self.schema.is_of_389
+    }
 }
 
 /// The password of `bind_dn` that the server has last refused.
@@ -153,9 +167,10 @@ impl Server {
             return Err(refused());
         }
         let mut connection = self.connect().await?;
+        let mut lacks_policy = false;
         if let Some(password) = &password {
             match connection.bind(dn, password).await? {
-                Bind::Accepted => *refusal = None,
+                Bind::Accepted { has_policy } => (*refusal, lacks_policy) = (None, !has_policy),
                 Bind::MustChange => {
                     return Err(failed(format_args!("the server requires a change of the password of `{dn}`")));
                 }
@@ -167,7 +182,7 @@ impl Server {
         }
         let schema = Schema::read(&connection).await?;
         let records_logins = connection.read(dn, "(pwdLastSuccess=*)", &["1.1"]).await?.is_some();
-        let session = Arc::new(Session { connection, schema, records_logins, password, opened: now });
+        let session = Arc::new(Session { connection, schema, records_logins, lacks_policy, password, opened: now });
         *self.session.lock() = Some(session.clone());
         Ok(session)
     }

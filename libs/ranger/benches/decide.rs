@@ -85,6 +85,7 @@ fn main() {
         let request = |resource| Request {
             user: "user-1",
             groups: &groups,
+            unconfirmed_groups: &[],
             owner: "hive",
             resource,
             access: Access::Read,

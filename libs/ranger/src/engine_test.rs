@@ -77,6 +77,7 @@ pub(crate) fn read(resource: &str) -> Request<'_> {
     Request {
         user: "alice",
         groups: &*GROUPS,
+        unconfirmed_groups: &[],
         owner: "",
         resource,
         access: Access::Read,
@@ -142,6 +143,19 @@ fn priorities_denies_and_exceptions_decide_in_order() {
         (vec![denies, overriding(allow("/", "bob")), tag_allows], Denied),
     ] {
         check(&policies, read("/pii/f"), expected);
+    }
+}
+
+#[test]
+fn an_unconfirmed_group_evades_no_deny_and_gains_no_allow() {
+    let groups = ["eng".to_owned()];
+    let request = Request { groups: &[], unconfirmed_groups: &groups, ..read("/a") };
+    for name in ["@eng", "%outer"] {
+        check(&[allow("/", name)], request, Undetermined);
+        check(&[allow("/", "alice"), deny("/", name)], request, Denied);
+        check(&[allow("/", "alice"), deny("/b", name)], request, Allowed);
+        check(&[with(allow("/", "@public"), "allowExceptions", items(name))], request, Undetermined);
+        check(&[with(deny("/", "@public"), "denyExceptions", items(name))], request, Denied);
     }
 }
 

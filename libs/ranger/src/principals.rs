@@ -105,6 +105,8 @@ impl Principals {
         let mut found: Vec<(u32, Truth)> = Vec::with_capacity(request.groups.len() + 8);
         let mut pending = Vec::new();
         let groups = request.groups.iter().flat_map(|group| self.find(Class::Group, group));
+        let unconfirmed = request.unconfirmed_groups.iter().flat_map(|group| self.find(Class::Group, group));
+        let groups = groups.chain(unconfirmed.map(|(number, _)| (number, Truth::Maybe)));
         let mut direct = [(PUBLIC, Truth::Yes)].into_iter().chain(self.find(Class::User, request.user)).chain(groups);
         // A role is expanded at most twice, once for each truth, so cycles end.
         while let Some((number, truth)) = direct.next().or_else(|| pending.pop()) {

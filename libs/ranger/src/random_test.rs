@@ -88,7 +88,8 @@ impl Question {
         };
         let Self { user, groups, owner, .. } = self;
         let address = self.address.and_then(|address| address.parse::<IpAddr>().ok());
-        Request { user, groups, owner, resource, access: self.access, time_ms: self.time_ms, address }
+        let (access, time_ms) = (self.access, self.time_ms);
+        Request { user, groups, unconfirmed_groups: &[], owner, resource, access, time_ms, address }
     }
 }
 

@@ -77,6 +77,8 @@ pub struct Request<'a> {
     pub user: &'a str,
     /// The user's groups.
     pub groups: &'a [String],
+    /// The groups that the user may be in. Their denies apply, but not their allows.
+    pub unconfirmed_groups: &'a [String],
     /// The value of `{OWNER}`, or empty if the resource has no owner.
     pub owner: &'a str,
     /// The resource.

@@ -318,6 +318,10 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         }
         Command::RecordKeyUses { uses } => identity::key_times::record_uses(tx, uses),
         Command::RecordEntries { ids, replaces } => identity::deleted_name::record_entries(tx, ids, replaces),
+        Command::RecordGroups { names, groups, replaces } => {
+            identity::directory::record_groups(tx, names, &groups, replaces)
+        }
+        Command::RecordPasswordTime { user, time_ms } => identity::directory::record_password_time(tx, &user, time_ms),
         Command::ChangeUser { user, change } => identity::user_state::change(tx, &user, change),
         Command::PutAccessKey { key, secret_key } => identity::declared_key::put(tx, &key, secret_key),
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),

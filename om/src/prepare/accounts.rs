@@ -2,13 +2,14 @@
 //!
 //! A deleted account leaves no trace in a directory. So every user needs one, unless `om.local_users` names the user.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ozone_common::env::Env;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::is_federated_name;
-use ozone_ldap::{Account, Directory};
+use ozone_ldap::{Account, Directory, Group};
 use ozone_proto::site::PAIR_USER;
 use tokio::sync::Semaphore;
 
@@ -23,8 +24,8 @@ const LOGINS_MAX: usize = 8;
 /// What the directory says about a user.
 #[derive(Default)]
 pub(crate) struct Standing {
-    /// The user's groups in the directory.
-    pub groups: Vec<String>,
+    /// The user's account, if its groups count for her.
+    pub account: Option<Arc<Account>>,
     /// The reason that no credential of the user is accepted.
     pub refusal: Option<Error>,
     /// The name and the ID of the user's entry, if she needs one and has one.
@@ -33,12 +34,16 @@ pub(crate) struct Standing {
     pub is_replaced: bool,
     /// When the user's password was last set, or 0 if that is unknown.
     pub password_changed_ms: u64,
+    /// See [`Account::is_password_time_inferred`].
+    pub is_password_time_inferred: bool,
 }
 
 pub(crate) struct Accounts {
     local_users: Vec<String>,
     directory: Option<Arc<Directory>>,
     cache: UserCache<Option<Arc<Account>>>,
+    /// The results of [`Self::group_dns_up_to`].
+    group_dns: UserCache<Arc<BTreeSet<String>>>,
     logins: Semaphore,
 }
 
@@ -97,6 +102,7 @@ impl Accounts {
             local_users: config.local_users.clone(),
             directory: Directory::new(&config.ldap, env).map(Arc::new),
             cache: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
+            group_dns: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
             logins: Semaphore::new(LOGINS_MAX),
         }
     }
@@ -122,8 +128,26 @@ impl Accounts {
         let refusal = account_refusal(name, account.as_deref()).map(denied);
         let entry = account.as_ref().filter(|it| it.name == name).map(|it| (it.name.clone(), it.id.clone()));
         let password_changed_ms = account.as_ref().map_or(0, |it| it.password_changed_ms);
-        let groups = account.filter(|_| name == user && refusal.is_none()).map(|account| account.groups.clone());
-        Ok(Standing { groups: groups.unwrap_or_default(), refusal, entry, is_replaced: false, password_changed_ms })
+        let is_password_time_inferred = account.as_ref().is_some_and(|it| it.is_password_time_inferred);
+        let account = account.filter(|_| name == user && refusal.is_none());
+        Ok(Standing { account, refusal, entry, is_replaced: false, password_changed_ms, is_password_time_inferred })
+    }
+
+    /// Returns the DNs of a user's groups, apart from those that she is in only through the groups with the DNs `ends`.
+    pub async fn group_dns_up_to(&self, user: &str, ends: BTreeSet<String>) -> Result<Arc<BTreeSet<String>>, Error> {
+        let Some(directory) = self.directory.clone() else { return Ok(Arc::default()) };
+        let (key, user) = (format!("{user:?}{ends:?}"), user.to_owned());
+        let find = |_| async move {
+            let groups = directory.groups_up_to(&user, &ends).await.map_err(unavailable)?;
+            Ok(Arc::new(groups.into_iter().map(|group| group.dn).collect()))
+        };
+        self.group_dns.get(&key, find).await
+    }
+
+    /// Returns the directory's groups that have one of `names`. The result is never cached.
+    pub async fn groups_named(&self, names: &BTreeSet<String>) -> Result<Vec<Group>, Error> {
+        let Some(directory) = &self.directory else { return Ok(Vec::new()) };
+        directory.groups_named(names).await.map_err(unavailable)
     }
 
     /// Makes the next lookup of `user` ask the directory.
@@ -178,9 +202,7 @@ mod tests {
         for (name, is_refused) in
             [("ann", false), ("oidc:ann", true), ("jürgen", false), ("ju\u{308}rgen", true), ("root", true)]
         {
-            let (dn, id, password_changed_ms) = Default::default();
-            let account =
-                Account { dn, id, password_changed_ms, name: name.into(), obstacle: None, groups: Vec::new() };
+            let account = Account { name: name.into(), ..Account::default() };
             assert_eq!(login_refusal(&["root".into()], &account).is_some(), is_refused, "{name}");
         }
     }

@@ -72,6 +72,7 @@ impl Caller {
         let caller = Self {
             user: actor.user().to_owned(),
             groups: subject.map(|subject| subject.principal.groups.clone()).unwrap_or_default(),
+            unconfirmed_groups: subject.map(|it| it.principal.unconfirmed_groups.clone()).unwrap_or_default(),
             member: subject.and_then(Subject::member),
             admin: is_admin_user && actor.session_policy().is_empty(),
             is_admin_user,

@@ -435,7 +435,8 @@ impl Probe<'_> {
         let view = self.view;
         let principal = self.subject.acting();
         let row = identity::get(view, IdentityKind::User, &principal.user)?;
-        let names = Vec::from_iter(policy::names(view, &row, &principal.groups)?);
+        let groups = [&principal.groups[..], &principal.unconfirmed_groups].concat();
+        let names = Vec::from_iter(policy::names(view, &row, &groups)?);
         let bucket_policy = match bucket {
             Some(bucket) => setting::get(view, BucketId(bucket.id), SettingKind::Policy)?,
             None => None,
@@ -451,7 +452,7 @@ impl Probe<'_> {
                 }
                 PolicySource::Identity(index) => {
                     let name = names.get(index).ok_or_else(|| Error::internal("a matched policy has no name"))?;
-                    for group in &principal.groups {
+                    for group in &groups {
                         if identity::get(view, IdentityKind::Group, group)?.policies.contains(name) {
                             statement.groups.push(group.clone());
                         }

@@ -68,6 +68,7 @@ impl<L: Log> BlockService<L> {
         let mut rights = self.access.caller_rights(context).await?;
         // The context of a call for a process has no groups.
         rights.caller.groups.clone_from(&rights.subject.principal.groups);
+        rights.caller.unconfirmed_groups.clone_from(&rights.subject.principal.unconfirmed_groups);
         rights.caller.superuser = self.shared.config.is_superuser_group(&rights.caller.groups) && key.2.is_empty();
         let Some(address) = self.shared.read_blocking(move |view| rights.find_writable(view, likely)).await? else {
             let text = format!("user `{user}` gets no blocks, because she may not write to any bucket");

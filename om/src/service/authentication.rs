@@ -62,7 +62,7 @@ impl<L: Log> Shared<L> {
         }
         // A cache or a replica of the directory may still show an earlier time than the login has seen.
         if let Some(recorded_ms) = origin.password_changed_ms
-            && recorded_ms < self.accounts.standing(user).await?.password_changed_ms
+            && recorded_ms < Box::pin(self.standing(user)).await?.password_changed_ms
         {
             return ended(format!("the password of user `{user}` was changed"));
         }
@@ -227,6 +227,7 @@ pub(super) fn describe_caller(context: &Context<'_>) -> Bytes {
     reply(Op::Caller(om::CallerInfo {
         user: caller.user,
         groups: caller.groups,
+        unconfirmed_groups: caller.unconfirmed_groups,
         admin: caller.admin,
         expires_ms: verified.map(|user| user.expires_ms).filter(|time| *time != u64::MAX).unwrap_or(0),
         real_user: verified.map(|user| user.real_user.clone()).unwrap_or_default(),

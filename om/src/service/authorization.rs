@@ -7,6 +7,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response};
 use ozone_rpc::session::IncomingCall;
 
+use super::directory_group::Memberships;
 use super::{AccessService, Context, reply};
 use crate::config::Config;
 use crate::core::access::policy::{BucketRulesCache, Change, Needs, Standard};
@@ -36,6 +37,13 @@ impl Caches {
         let tenancies = TenancyResolver::new(Arc::new(config.groups.clone()));
         Self { principals: PrincipalCache::default(), tenancies, buckets: Arc::default(), links: Recent::default() }
     }
+}
+
+/// The groups of a user that the OM does not store.
+pub(super) struct ExternalGroups {
+    pub groups: Vec<String>,
+    /// The groups that give her nothing, but whose denies apply, sorted.
+    pub unconfirmed: Vec<String>,
 }
 
 /// Discards the cached tenancies and links when it is dropped, which includes the cancellation of a call.
@@ -198,9 +206,10 @@ impl<L: Log> AccessService<L> {
 
     pub(super) async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {
         let load = async {
-            let Standing { groups, refusal, .. } = Box::pin(self.standing(user, asserted_groups)).await?;
+            let (Standing { refusal, .. }, ExternalGroups { groups, unconfirmed }) =
+                Box::pin(self.standing(user, asserted_groups)).await?;
             self.shared.log.read_barrier().await?;
-            let principal = Principal::read(&self.shared.log.view(), user, groups);
+            let principal = Principal::read_with_unconfirmed(&self.shared.log.view(), user, groups, unconfirmed);
             principal.map(|principal| principal.refused_by(refusal)).map_err(|error| crate::error::store(&error))
         };
         self.authorizer.principals.get((user, asserted_groups), self.shared.env.clock.boot(), load).await
@@ -208,13 +217,22 @@ impl<L: Log> AccessService<L> {
 
     /// Returns what the OM does not store about a user. The groups are those that an identity provider asserted, and
     /// those in `om.groups`, in the LDAP directory and in the operating system.
-    pub(super) async fn standing(&self, user: &str, asserted: &[String]) -> Result<Standing, Error> {
+    pub(super) async fn standing(&self, user: &str, asserted: &[String]) -> Result<(Standing, ExternalGroups), Error> {
         let standing = self.shared.standing(user).await?;
-        let mut groups = [asserted, &self.shared.config.groups_of(user), &standing.groups].concat();
+        let Memberships { confirmed, mut unconfirmed, former } = match &standing.account {
+            Some(account) => Box::pin(self.shared.memberships(user, &account.groups)).await?,
+            None => Memberships::default(),
+        };
+        let mut groups = asserted.to_vec();
         if self.shared.config.os_groups && os_groups::may_have_account(user) {
             groups.extend(self.shared.os_groups.get(user).await?);
         }
-        Ok(Standing { groups, ..standing })
+        // These two sources can mirror the directory, even in another letter case, but show no IDs.
+        let folded = Vec::from_iter(unconfirmed.iter().map(|name| name.to_lowercase()));
+        unconfirmed.extend(groups.extract_if(.., |name| folded.contains(&name.to_lowercase())));
+        groups.extend(self.shared.config.groups_of(user).into_iter().chain(confirmed));
+        let unconfirmed = unconfirmed.union(&former).filter(|name| !groups.contains(name)).cloned().collect();
+        Ok((standing, ExternalGroups { groups, unconfirmed }))
     }
 
     /// Returns a guard that must live until `action` has been applied, if the action can outdate a cache.

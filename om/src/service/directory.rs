@@ -20,7 +20,7 @@ use crate::tables::identity::{self, IdentityRow};
 use crate::tables::ldap_entry;
 
 const REPLACED: &str = "belonged to an earlier entry of the LDAP directory";
-/// LIMIT: users on a page of a listing that looks up each.
+/// LIMIT: users or groups on a page of a listing that looks up each.
 const LOOKUPS_PER_PAGE_MAX: u32 = 100;
 
 impl<L: Log> Shared<L> {
@@ -44,8 +44,11 @@ impl<L: Log> Shared<L> {
     /// # Errors
     /// `Unavailable` if the lookup fails.
     pub(crate) async fn standing(&self, user: &str) -> Result<Standing, Error> {
-        let standing = self.accounts.standing(user).await?;
+        let mut standing = self.accounts.standing(user).await?;
         let Some((name, id)) = &standing.entry else { return Ok(standing) };
+        if standing.is_password_time_inferred {
+            standing.password_changed_ms = self.keep_password_time(name, standing.password_changed_ms).await?;
+        }
         match self.recorded(name, id)? {
             (Some(own_id), Some(own_name)) if own_id == *id && own_name == *name => return Ok(standing),
             (Some(_), _) => self.log.read_barrier().await.map(drop)?,
@@ -67,7 +70,19 @@ impl<L: Log> Shared<L> {
             _ => return Ok(standing),
         };
         let refusal = Some(Error::new(ErrorCode::PermissionDenied, text));
-        Ok(Standing { groups: Vec::new(), refusal, is_replaced: true, ..standing })
+        Ok(Standing { account: None, refusal, is_replaced: true, ..standing })
+    }
+
+    /// Records the time that was inferred for a user's password, or returns the recorded one if `inferred_ms` is 0.
+    /// Otherwise the next login or change of a group would revive the sessions that a new password has ended.
+    pub(super) async fn keep_password_time(&self, user: &str, inferred_ms: u64) -> Result<u64, Error> {
+        let recorded_ms =
+            ldap_entry::password_time_ms(&self.log.view(), user).map_err(|it| crate::error::store(&it))?;
+        if recorded_ms < inferred_ms && self.records_entries()? && self.can_run_background_work().await {
+            let command = Command::RecordPasswordTime { user: user.to_owned(), time_ms: inferred_ms };
+            self.log.propose_internal(command).await?;
+        }
+        Ok(if inferred_ms == 0 { recorded_ms } else { inferred_ms })
     }
 
     /// Fails with `PermissionDenied` unless the user is local or has a usable account.
@@ -121,8 +136,8 @@ impl<L: Log> Shared<L> {
         Ok(())
     }
 
-    /// Returns the number of users on a page of a listing, of which each may need a lookup.
-    pub(super) fn user_page_limit(&self, requested: u32) -> u32 {
+    /// Returns the number of users or groups on a page of a listing, of which each may need a lookup.
+    pub(super) fn lookup_page_limit(&self, requested: u32) -> u32 {
         match requested {
             _ if self.accounts.directory().is_none() => requested,
             0 => LOOKUPS_PER_PAGE_MAX,

@@ -81,7 +81,12 @@ impl<L: Log> UserService<L> {
             (Ok(om::IdentityChange::RemoveUser), IdentityKind::Group) => IdentityChange::RemoveUser(target),
             _ => return Err(Error::invalid(format!("identity change {} is not valid for a {kind:?}", request.change))),
         };
-        self.shared.propose_change(context, Command::ChangeIdentity { kind, name, change }).await
+        let resumed = matches!(change, IdentityChange::Resume).then(|| name.clone());
+        let response = self.shared.propose_change(context, Command::ChangeIdentity { kind, name, change }).await?;
+        if let Some(group) = resumed {
+            self.shared.confirm_group(group).await?;
+        }
+        Ok(response)
     }
 
     pub(super) async fn list_identities(
@@ -90,6 +95,9 @@ impl<L: Log> UserService<L> {
         request: om::ListIdentities,
     ) -> Result<Bytes, Error> {
         let caller = context.caller();
+        if request.of_directory && caller.admin {
+            return Ok(reply(Op::Identities(self.shared.list_directory_groups(request).await?)));
+        }
         let page = self.shared.read_blocking(move |view| {
             let tenant = request.prefix.split_once('$').map(|(tenant, _)| tenant).filter(|_| !request.groups);
             let is_allowed =

@@ -37,8 +37,11 @@ impl<L: Log> UserService<L> {
         // Only the leader records the entry, which must happen before the name has a session.
         self.shared.log.require_leader().await?;
         self.shared.log.read_barrier().await?;
-        let Account { name: user, password_changed_ms, .. } =
+        let Account { name: user, mut password_changed_ms, is_password_time_inferred, .. } =
             self.shared.accounts.authenticate(&user, &password).await?;
+        if is_password_time_inferred {
+            password_changed_ms = self.shared.keep_password_time(&user, password_changed_ms).await?;
+        }
         let suspension = self.past_suspension(&user)?;
         let standing = self.shared.standing(&user).await?;
         standing.refusal.filter(|_| standing.is_replaced).map_or(Ok(()), Err)?;

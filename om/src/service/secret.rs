@@ -8,6 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::is_federated_name;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::authorization::ExternalGroups;
 use super::{Context, UserService, decode_reply, reply};
 use crate::core::command::{Command, IdentityKind, NewSecret};
 use crate::core::describe_secret;
@@ -165,7 +166,7 @@ impl<L: Log> UserService<L> {
             let state = if row.is_deleted() { "was deleted" } else { "is suspended" };
             return Err(Error::new(ErrorCode::PermissionDenied, format!("the user of this credential {state}")));
         }
-        let Standing { groups, refusal, password_changed_ms, .. } =
+        let (Standing { refusal, password_changed_ms, .. }, ExternalGroups { groups, unconfirmed }) =
             self.access.standing(&secret.user, &request.groups).await?;
         secret.password_changed_ms = password_changed_ms;
         if refusal.is_some() {
@@ -185,7 +186,7 @@ impl<L: Log> UserService<L> {
         }
         secret.strict_access = crate::migrate::joins_names(&view).map_err(store_error)?;
         secret.lists_all_buckets = secret.admin && crate::migrate::is_accepted(&view).map_err(store_error)?;
-        secret.policies = policy::documents(&view, &row, &groups).map_err(store_error)?;
+        secret.policies = policy::documents(&view, &row, &groups, &unconfirmed).map_err(store_error)?;
         secret.groups = [groups, row.memberships.clone()].concat();
         if is_federated_name(&secret.user) {
             // Such a user is always restricted, and a gateway lets her log in if she has any policy.

@@ -9,6 +9,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::{Action, is_federated_name};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::authorization::ExternalGroups;
 use super::identity::check_identity_name;
 use super::{Context, UserService, reply};
 use crate::core::CoreError;
@@ -46,7 +47,7 @@ impl<L: Log> UserService<L> {
     pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
         // Only the leader knows the uses of access keys that are not stored yet.
         self.shared.log.require_leader().await?;
-        let request = om::ListUsers { limit: self.shared.user_page_limit(request.limit), ..request };
+        let request = om::ListUsers { limit: self.shared.lookup_page_limit(request.limit), ..request };
         if request.of_directory {
             return Ok(reply(Op::Users(self.shared.list_directory_users(request).await?)));
         }
@@ -85,7 +86,7 @@ impl<L: Log> UserService<L> {
         let name = check_identity_name(request.user, "user")?;
         self.shared.log.require_leader().await?;
         let asserted = if is_self { &context.identity.asserted_groups[..] } else { &[] };
-        let Standing { groups: mut external_groups, is_replaced, refusal, .. } =
+        let (Standing { is_replaced, refusal, .. }, ExternalGroups { groups: mut external_groups, unconfirmed }) =
             self.access.standing(&name, asserted).await?;
         external_groups.sort_unstable();
         external_groups.dedup();
@@ -99,6 +100,7 @@ impl<L: Log> UserService<L> {
         });
         let mut info = describe.await?;
         self.access.key_uses.complete(&mut info);
+        info.unconfirmed_groups = unconfirmed.into_iter().filter(|name| !info.groups.contains(name)).collect();
         Ok(reply(Op::User(om::UserInfo { admin, external_groups, lacks_account: refusal.is_some(), ..info })))
     }
 

@@ -119,7 +119,7 @@ impl Planner<'_> {
 
     /// Returns a user or a group. One that the OM does not list has no policies and no members.
     async fn identity(&self, name: &str, groups: bool) -> Result<om::Identity> {
-        let request = om::ListIdentities { groups, prefix: name.to_owned(), start_after: String::new(), limit: 1 };
+        let request = om::ListIdentities { groups, prefix: name.to_owned(), limit: 1, ..Default::default() };
         let page = self.target.client.list_identities(&self.context(), request).await?;
         Ok(page.identities.into_iter().find(|identity| identity.name == name).unwrap_or_default())
     }

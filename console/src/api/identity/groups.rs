@@ -57,8 +57,8 @@ async fn list_groups(
 ) -> Result<Json<Page<UserGroupSummary>>, ApiError> {
     let prefix = filter.prefix.unwrap_or_default();
     let start_after = paging.after.unwrap_or_default();
-    let request =
-        om::ListIdentities { groups: true, prefix, start_after, limit: paging.limit.min(GROUPS_PER_CALL_MAX) };
+    let limit = paging.limit.min(GROUPS_PER_CALL_MAX);
+    let request = om::ListIdentities { groups: true, prefix, start_after, limit, of_directory: false };
     let page = state.client.list_identities(&admin.context(), request).await?;
     let next = page.identities.last().filter(|_| page.truncated).map(|last| last.name.clone());
     let summarize = |om::Identity { name, others, policies, .. }| UserGroupSummary {
@@ -78,7 +78,7 @@ struct GroupName {
 }
 
 async fn fetch(state: &State, admin: &Admin, name: String) -> Result<UserGroup, ApiError> {
-    let request = om::ListIdentities { groups: true, prefix: name.clone(), start_after: String::new(), limit: 1 };
+    let request = om::ListIdentities { groups: true, prefix: name.clone(), limit: 1, ..Default::default() };
     let first = state.client.list_identities(&admin.context(), request).await?.identities.pop();
     let om::Identity { others: mut members, policies, .. } =
         first.filter(|group| group.name == name).unwrap_or_default();

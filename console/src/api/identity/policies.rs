@@ -198,7 +198,7 @@ async fn list_policy_attachments(
     'search: for _ in 0..SEARCH_CALLS_MAX {
         let groups = kind == IdentityKind::Group;
         let limit = if groups { GROUPS_PER_CALL_MAX } else { 0 };
-        let request = om::ListIdentities { groups, prefix: String::new(), start_after: after.clone(), limit };
+        let request = om::ListIdentities { groups, start_after: after.clone(), limit, ..Default::default() };
         let page = state.client.list_identities(&admin.context(), request).await?;
         for om::Identity { name, policies, .. } in page.identities {
             if policies.contains(&policy) {

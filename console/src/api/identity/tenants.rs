@@ -171,7 +171,7 @@ async fn list_tenant_users(
 ) -> Result<Json<Page<TenantUser>>, ApiError> {
     let prefix = format!("{tenant}${}", filter.prefix.unwrap_or_default());
     let start_after = paging.after.unwrap_or_default();
-    let request = om::ListIdentities { groups: false, prefix, start_after, limit: paging.limit };
+    let request = om::ListIdentities { prefix, start_after, limit: paging.limit, ..Default::default() };
     let page = state.client.list_identities(&caller.context(), request).await?;
     if page.identities.is_empty() && caller.is_admin {
         require_tenant(&state, &caller, &tenant).await?;

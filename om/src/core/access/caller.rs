@@ -19,6 +19,8 @@ pub struct Caller {
     pub user: String,
     /// The groups that the user belongs to.
     pub groups: Vec<String>,
+    /// The groups that give the user nothing, but whose denies apply. See `core::identity::directory`.
+    pub unconfirmed_groups: Vec<String>,
     /// The tenant's user who is one user with the caller, if the request's bucket is in that tenant.
     pub member: Option<Arc<Member>>,
     /// Whether the call has an admin's privileges.
@@ -173,7 +175,12 @@ impl Caller {
     /// Returns the caller with only its own name and groups, which is all that counts outside a tenant's buckets.
     pub(crate) fn without_member(&self) -> Cow<'_, Self> {
         match self.member {
-            Some(_) => Cow::Owned(Self { user: self.user.clone(), groups: self.groups.clone(), ..Self::default() }),
+            Some(_) => Cow::Owned(Self {
+                user: self.user.clone(),
+                groups: self.groups.clone(),
+                unconfirmed_groups: self.unconfirmed_groups.clone(),
+                ..Self::default()
+            }),
             None => Cow::Borrowed(self),
         }
     }

@@ -64,7 +64,8 @@ impl<'a> Inode<'a> {
     /// Returns whether the caller has all permissions in `wanted`.
     ///
     /// The first class that matches the caller decides: the owner, a named user, the groups, and others, which do not
-    /// include an outsider. Among the groups, one entry must have all permissions.
+    /// include an outsider. Among the groups, one entry must have all permissions. An unconfirmed group can only take
+    /// away what others have.
     pub fn allows(&self, caller: &Caller, is_outsider: bool, wanted: u32) -> bool {
         let covers = |bits: u32| bits & wanted == wanted;
         if self.is_owned_by(caller) {
@@ -88,7 +89,11 @@ impl<'a> Inode<'a> {
         if !has_entries && is_member(self.group.as_bytes()) {
             return covers(group_bits);
         }
-        groups_allow.unwrap_or_else(|| covers(if is_outsider { 0 } else { self.mode }))
+        groups_allow.unwrap_or_else(|| {
+            let member_of = |group: &String| Caller { groups: vec![group.clone()], ..Caller::default() };
+            covers(if is_outsider { 0 } else { self.mode })
+                && caller.unconfirmed_groups.iter().all(|group| self.allows(&member_of(group), false, wanted))
+        })
     }
 }
 
@@ -125,4 +130,31 @@ impl fmt::Display for Inode<'_> {
 /// Returns HDFS's name for a set of permissions.
 pub(super) fn access_name(bits: u32) -> &'static str {
     ["NONE", "EXECUTE", "WRITE", "WRITE_EXECUTE", "READ", "READ_EXECUTE", "READ_WRITE", "ALL"][(bits & 7) as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unconfirmed_group_allows_nothing_and_still_denies() {
+        let in_groups = |groups: &[&str], unconfirmed: &[&str]| Caller {
+            user: "bob".into(),
+            groups: groups.iter().map(|name| (*name).to_owned()).collect(),
+            unconfirmed_groups: unconfirmed.iter().map(|name| (*name).to_owned()).collect(),
+            ..Caller::default()
+        };
+        let callers = [in_groups(&["ok"], &[]), in_groups(&["ok", "new"], &[]), in_groups(&["ok"], &["new"])];
+        let acls =
+            ["", "group::---", "group::r--,group:new:---", "group::---,group:new:r--", "group:ok:r--,group:new:---"];
+        for acl in acls.map(str::as_bytes) {
+            for (group, mode) in
+                ["new", "ok", "other"].into_iter().flat_map(|it| [0, 0o4, 0o40, 0o44].map(|mode| (it, mode)))
+            {
+                let inode = Inode { owner: "ann", group, mode, is_directory: false, acl };
+                let [without, with, unconfirmed] = callers.each_ref().map(|caller| inode.allows(caller, false, READ));
+                assert_eq!(unconfirmed, without && with, "{inode} {}", acl.escape_ascii());
+            }
+        }
+    }
 }

@@ -21,6 +21,8 @@ pub(crate) struct Principal {
     pub user: String,
     /// The user's groups from all sources, sorted.
     pub groups: Vec<String>,
+    /// The groups that give the user nothing, but whose denies apply, sorted.
+    pub unconfirmed_groups: Vec<String>,
     /// The policies of the user and the groups. `None` means the default permissions of an account.
     pub policies: Option<Vec<Policy>>,
     /// Whether the user has an owner's permissions on all buckets of the tenant.
@@ -41,12 +43,23 @@ pub(crate) struct Principal {
 impl Principal {
     /// Reads a user's rows. `external_groups` are the groups that the OM does not store.
     pub fn read(view: &dyn Read, user: &str, external_groups: Vec<String>) -> ozone_kvstore::Result<Self> {
+        Self::read_with_unconfirmed(view, user, external_groups, Vec::new())
+    }
+
+    /// Like [`Self::read`], for a user who may have unconfirmed groups.
+    pub fn read_with_unconfirmed(
+        view: &dyn Read,
+        user: &str,
+        external_groups: Vec<String>,
+        mut unconfirmed_groups: Vec<String>,
+    ) -> ozone_kvstore::Result<Self> {
         let row = identity::get(view, IdentityKind::User, user)?;
-        let documents = policy::documents(view, &row, &external_groups)?;
+        let documents = policy::documents(view, &row, &external_groups, &unconfirmed_groups)?;
         let parse = |document: &String| stored_identity_policy(user, document);
         // A federated user has no default permissions.
         let has_policies = !documents.is_empty() || is_federated_name(user);
         let groups = Vec::from_iter(BTreeSet::from_iter(external_groups.iter().chain(&row.memberships).cloned()));
+        unconfirmed_groups.retain(|group| !groups.contains(group));
         let member = tenant::tenant_of(user).filter(|_| row.role != 0).and_then(|tenant| {
             let name = plain_name(user, tenant)?.to_owned();
             let qualified_name = user.to_owned();
@@ -62,6 +75,7 @@ impl Principal {
             is_tenant_user: row.role != 0,
             account_refusal: None,
             groups,
+            unconfirmed_groups,
             member,
         })
     }

@@ -170,7 +170,7 @@ impl Cluster {
         let key = |name: &str| {
             let row = secret::get(view, name).unwrap()?;
             let user = identity::get(view, IdentityKind::User, row.owner(name)).unwrap();
-            let documents = policy::documents(view, &user, &[]).unwrap();
+            let documents = policy::documents(view, &user, &[], &[]).unwrap();
             Some(format!("{name} {} {documents:?} {} {}", row.owner(name), user.role, user.suspended_until_ms))
         };
         let bucket = |site: Site| {

@@ -244,6 +244,22 @@ pub enum Command {
         /// Whether to replace an ID or a name that is already stored.
         replaces: bool,
     },
+    /// Stores which entries of the LDAP directory groups are.
+    RecordGroups {
+        /// The names to record.
+        names: std::collections::BTreeSet<String>,
+        /// All entries that have one of the names.
+        groups: Vec<ozone_ldap::Group>,
+        /// Whether to replace what is already stored.
+        replaces: bool,
+    },
+    /// Stores when a user's password in the LDAP directory may have changed.
+    RecordPasswordTime {
+        /// The user's name.
+        user: String,
+        /// The time of the last edit of her entry.
+        time_ms: u64,
+    },
     /// Suspends, resumes or deletes a user.
     ChangeUser {
         /// The user's name.

@@ -150,6 +150,8 @@ impl Command {
             | Self::Restore(RestoreCommand::Cancel(..) | RestoreCommand::Fail(..) | RestoreCommand::Expire(..))
             // A user can delete nothing before her entry is recorded.
             | Self::RecordEntries { .. }
+            | Self::RecordGroups { .. }
+            | Self::RecordPasswordTime { .. }
             | Self::ReclaimSnapshot { .. }
             | Self::ReclaimDirectory { .. }
             | Self::ReclaimParts { .. } => maintains(Frees),

@@ -81,10 +81,12 @@ impl Comparison<'_> {
             }
         }
         // A name that has passed to another entry of the LDAP directory belongs to the earlier one again.
-        for_each_changed((self.restored, self.newer), ldap_entry::TABLE, &ldap_entry::name_key(""), |name, _, _| {
-            self.lost.changed.insert(format!("user {}", String::from_utf8_lossy(name)));
-            Ok(())
-        })?;
+        for (prefix, noun) in [(ldap_entry::name_key(""), "user"), (ldap_entry::group_key(""), "group")] {
+            for_each_changed((self.restored, self.newer), ldap_entry::TABLE, &prefix, |name, _, _| {
+                self.lost.changed.insert(format!("{noun} {}", String::from_utf8_lossy(name)));
+                Ok(())
+            })?;
+        }
         // A policy that only one state has matters only to its holders, whose rows differ.
         for_each_changed((self.restored, self.newer), identity::POLICIES, b"", |name, old, new| {
             let document = |value| decode::<PolicyRow>(identity::POLICIES, value).map(|row| row.document);

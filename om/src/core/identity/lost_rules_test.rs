@@ -42,6 +42,11 @@ fn ldap_entry(id: &str) -> Command {
     Command::RecordEntries { ids: [("lee".into(), id.into())].into(), replaces: true }
 }
 
+fn ldap_group(id: &str) -> Command {
+    let group = ozone_ldap::Group { dn: String::new(), id: id.into(), names: ["crew".into()].into() };
+    Command::RecordGroups { names: group.names.clone(), groups: vec![group], replaces: true }
+}
+
 fn policy(effect: &str) -> Command {
     let document = format!(r#"{{"Statement":[{{"Effect":"{effect}","Action":"s3:GetObject","Resource":"*"}}]}}"#);
     Command::PutPolicy { name: "own".into(), document: Some(document) }
@@ -118,6 +123,7 @@ fn changes(old_version: VersionId) -> Vec<Case> {
         (Some(group("dev", Attach("readwrite".into()))), group("dev", Detach("readwrite".into())), "group dev"),
         (Some(group("ops", AddUser("bob".into()))), group("ops", RemoveUser("bob".into())), "user bob"),
         (Some(ldap_entry("first")), ldap_entry("second"), "user lee"),
+        (Some(ldap_group("first")), ldap_group("second"), "group crew"),
         (Some(policy("Allow")), policy("Deny"), "policy own"),
         (Some(member(TenantChange::Role(2))), member(TenantChange::Role(1)), "user acme$ann"),
         (None, bind("bound", true), "Ranger binding /vol/bound"),

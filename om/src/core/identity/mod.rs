@@ -6,6 +6,7 @@ pub(crate) mod credentials;
 pub(crate) mod declared_key;
 pub(crate) mod delegation;
 pub(crate) mod deleted_name;
+pub(crate) mod directory;
 pub(crate) mod key_times;
 pub(crate) mod lost_rules;
 pub(crate) mod origin;

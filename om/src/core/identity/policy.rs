@@ -224,20 +224,27 @@ fn with_groups(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_k
 }
 
 /// Returns the documents of the policies that [`names`] returns, in the same order. The result is empty only for a
-/// user who has the permissions of an account.
-pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<Vec<String>> {
+/// user who has the permissions of an account. The policies that only `unconfirmed` groups have allow nothing.
+pub(crate) fn documents(
+    view: &dyn Read,
+    row: &IdentityRow,
+    groups: &[String],
+    unconfirmed: &[String],
+) -> ozone_kvstore::Result<Vec<String>> {
+    let confirmed = with_groups(view, row, groups)?;
+    let merged = with_groups(view, &IdentityRow { memberships: Vec::new(), ..confirmed.clone() }, unconfirmed)?;
     let document = |name: &String| match identity::policy(view, name)? {
-        Some(row) => Ok(row.document),
+        Some(row) if confirmed.policies.contains(name) => Ok(row.document),
+        Some(row) => Ok(ozone_iam::denies_of(&row.document)),
         None => Err(corrupt(identity::POLICIES, format_args!("attached policy `{name}` is missing"))),
     };
-    let merged = with_groups(view, row, groups)?;
     if merged.policies.is_empty() && merged.is_restricted {
         return Ok(vec![EMPTY_POLICY.to_owned()]);
     }
     BTreeSet::from_iter(merged.policies).iter().map(document).collect()
 }
 
-fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Identity {
+pub(crate) fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Identity {
     let IdentityRow { policies, memberships: others, access_keys, role, is_restricted, .. } = row;
     om::Identity {
         name,
@@ -247,6 +254,7 @@ fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Iden
         access_keys,
         role: role as i32,
         is_restricted,
+        ..om::Identity::default()
     }
 }
 
@@ -309,7 +317,8 @@ mod tests {
         fixture.apply(0);
         assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
         let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
-        documents(&fixture.store, &identity::get(&fixture.store, IdentityKind::User, user).unwrap(), &groups).unwrap()
+        let row = identity::get(&fixture.store, IdentityKind::User, user).unwrap();
+        documents(&fixture.store, &row, &groups, &[]).unwrap()
     }
 
     #[test]

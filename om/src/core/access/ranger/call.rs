@@ -121,8 +121,9 @@ impl RangerCall {
                 Subject::InBucket(volume, bucket, key) => Resource::Key(volume, bucket, key),
             };
             let (owner, access) = (&check.owner, Access::ALL[check.access]);
-            let request =
-                Request { user, groups, owner, resource, access, time_ms: call.now_ms, address: call.address };
+            let (time_ms, address) = (call.now_ms, call.address);
+            // The decision is already made, and Ranger's audit rules ignore unconfirmed groups.
+            let request = Request { user, groups, unconfirmed_groups: &[], owner, resource, access, time_ms, address };
             visit(check, engine, &request, Decision { outcome: check.outcome, policy: check.policy.as_ref() });
         }
     }

@@ -178,8 +178,9 @@ impl<'a> Ranger<'a> {
     }
 
     fn request<'r>(&'r self, resource: Resource<'r>, owner: &'r str, access: Access) -> Request<'r> {
-        let Caller { user, groups, .. } = self.caller;
-        Request { user, groups, owner, resource, access, time_ms: self.call.now_ms, address: self.call.address }
+        let Caller { user, groups, unconfirmed_groups, .. } = self.caller;
+        let (time_ms, address) = (self.call.now_ms, self.call.address);
+        Request { user, groups, unconfirmed_groups, owner, resource, access, time_ms, address }
     }
 
     fn with_request<T>(&self, path: &[u8], owner: &str, access: Access, ask: impl FnOnce(&Request<'_>) -> T) -> T {
