@@ -2,20 +2,24 @@
 
 use anyhow::{Result, bail};
 use clap::Args;
-use ozone_client::proto::om::v1::{self as om, BucketAddress};
+use ozone_client::proto::om::v1::{self as om, BucketAddress, SnapshotOrigin};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::{Error, ErrorCode};
 
 use super::list::Page;
-use super::{bucket, schedule};
+use super::{bucket, schedule, snapshot};
 use crate::confirm;
 use crate::connect::Connection;
 use crate::exit::Usage;
 
+/// Starts the names of the snapshots that the OM takes for a mirror's rounds.
+const MIRROR_PREFIX: &str = ".mirror-";
+
 /// The options of a delete that can be recursive.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct RecursiveArgs {
-    /// Permanently delete all contents first, including old versions and incomplete uploads
+    /// Permanently delete all contents first, including old versions and incomplete uploads. For an admin, that
+    /// includes the snapshots of schedules and restores
     #[arg(short, long)]
     recursive: bool,
     /// Do not ask for confirmation
@@ -46,8 +50,8 @@ impl RecursiveArgs {
     }
 }
 
-/// Deletes all buckets of a volume. Fails before deleting anything if a bucket has snapshots or would get one, or
-/// the volume is a tenant's.
+/// Deletes all buckets of a volume. Fails before deleting anything if the snapshots or the schedule of a bucket
+/// would remain, or the volume is a tenant's.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
@@ -56,13 +60,13 @@ pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
         let text = format!("volume `{name}` belongs to a tenant: delete the tenant first");
         return Err(Error::new(ErrorCode::TenantNotEmpty, text).context("nothing was deleted").into());
     }
+    let is_admin = is_admin(connection).await?;
     let request = om::ListBuckets { volume: name.to_owned(), ..Default::default() };
     let mut start = Vec::new();
     loop {
         let Page { entries, next } = bucket::fetch_page(connection, &request, start, LIST_LIMIT_MAX).await?;
         for address in entries.iter().filter(|it| it.source.is_none()).filter_map(|it| it.address.as_ref()) {
-            ensure_no_schedule(connection, address).await?;
-            ensure_no_snapshots(connection, Some(address)).await?;
+            ensure_deletable(connection, address, is_admin).await?;
         }
         match next {
             Some(next) => start = next,
@@ -82,53 +86,88 @@ pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
     }
 }
 
-/// Fails if a schedule forbids the caller to delete a bucket, or could take a snapshot while it is being emptied.
-async fn ensure_no_schedule(connection: &Connection, address: &BucketAddress) -> Result<()> {
-    let info = schedule::fetch(connection, address).await?;
-    if info.effective.is_none() {
-        return Ok(());
+async fn is_admin(connection: &Connection) -> Result<bool> {
+    Ok(connection.client.get_caller(&connection.context(), om::GetCaller {}).await?.admin)
+}
+
+fn refusal(code: ErrorCode, text: String) -> anyhow::Error {
+    Error::new(code, text).context("nothing was deleted").into()
+}
+
+/// Fails if a bucket would still have snapshots after it is emptied. It could not be deleted then, so emptying it would
+/// be pointless.
+async fn ensure_deletable(connection: &Connection, address: &BucketAddress, is_admin: bool) -> Result<()> {
+    if !is_admin {
+        ensure_no_schedule(connection, address).await?;
     }
     let path = address.path();
-    let is_protected = info.own.is_some_and(|own| own.is_protected);
-    if is_protected && !connection.client.get_caller(&connection.context(), om::GetCaller {}).await?.admin {
-        let text = format!("bucket `{path}` has an admin's snapshot schedule, so only an admin can delete it");
-        return Err(Error::new(ErrorCode::PermissionDenied, text).context("nothing was deleted").into());
+    let mut snapshots = snapshot::fetch_all(connection, address).await?;
+    let is_mirrors = |snapshot: &om::SnapshotInfo| snapshot.name.starts_with(MIRROR_PREFIX);
+    if is_admin && snapshots.iter().any(is_mirrors) && is_sent_within_pair(connection, address).await? {
+        // The OM deletes such a bucket despite the snapshots of its mirror.
+        snapshots.retain(|snapshot| !is_mirrors(snapshot));
     }
-    let request = om::ListVersions { bucket: Some(address.clone()), limit: 1, ..Default::default() };
-    let page = connection.client.list_versions(&connection.context(), request).await?;
-    if page.versions.is_empty() && !page.truncated {
-        // An empty bucket gets no snapshot.
-        return Ok(());
+    let request = om::GetContentSummary { bucket: Some(address.clone()), ..Default::default() };
+    let directory_snapshots = connection.client.content_summary(&connection.context(), request).await?.snapshots;
+    let remaining = match snapshots.iter().find(|it| !is_admin || it.origin() == SnapshotOrigin::Manual) {
+        Some(snapshot) => Some(format!("snapshot `{}`", snapshot.name)),
+        None => (directory_snapshots != 0).then(|| "directory snapshots".to_owned()),
+    };
+    if let Some(remaining) = remaining {
+        let text = format!("bucket `{path}` has {remaining}: delete its snapshots first");
+        return Err(refusal(ErrorCode::BucketNotEmpty, text));
+    }
+    if !snapshots.is_empty() {
+        let request = om::ListRestores { bucket: Some(address.clone()), ..Default::default() };
+        let restores = connection.client.list_restores(&connection.context(), request).await?.restores;
+        if let Some(running) = restores.iter().find(|restore| restore.ended_ms == 0) {
+            let text = format!("restore {} is running in bucket `{path}`: wait for its end, or cancel it", running.id);
+            return Err(refusal(ErrorCode::InvalidBucketState, text));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a bucket is replicated to the cluster with which this one is paired.
+async fn is_sent_within_pair(connection: &Connection, address: &BucketAddress) -> Result<bool> {
+    let remote = async |bucket| -> Result<Option<String>> {
+        let request = om::GetSiteStatus { bucket: Some(bucket), ..Default::default() };
+        match connection.client.get_site_status(&connection.context(), request).await {
+            // The cluster is not paired.
+            Err(error) if error.code == ErrorCode::InvalidArgument => Ok(None),
+            status => Ok(status?.buckets.pop().map(|site| site.remote)),
+        }
+    };
+    let pair = remote(BucketAddress::default()).await?;
+    Ok(pair.is_some() && pair == remote(address.clone()).await?)
+}
+
+/// Fails if a schedule forbids a non-admin to delete a bucket, or could take a snapshot while she empties it.
+async fn ensure_no_schedule(connection: &Connection, address: &BucketAddress) -> Result<()> {
+    let info = schedule::fetch(connection, address).await?;
+    let Some(effective) = info.effective else { return Ok(()) };
+    let path = address.path();
+    if !info.own.is_some_and(|own| own.is_protected) {
+        let request = om::ListVersions { bucket: Some(address.clone()), limit: 1, ..Default::default() };
+        let page = connection.client.list_versions(&connection.context(), request).await?;
+        if page.versions.is_empty() && !page.truncated {
+            // An empty bucket gets no snapshot.
+            return Ok(());
+        }
+    }
+    if effective.is_protected {
+        let text = format!("bucket `{path}` has an admin's snapshot schedule, so only an admin can delete it");
+        return Err(refusal(ErrorCode::PermissionDenied, text));
     }
     let remedy = match info.volume_default {
         None => format!("run `ozone sh snapshot schedule remove {path}` and delete its snapshots first"),
-        Some(_) => format!(
-            "delete its keys and then its snapshots first, or remove the default of volume `{}` too",
-            address.volume
-        ),
+        Some(_) => "delete its keys and then its snapshots first, or ask an admin to delete it".to_owned(),
     };
-    let text = format!("bucket `{path}` has a snapshot schedule: {remedy}");
-    Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
+    Err(refusal(ErrorCode::BucketNotEmpty, format!("bucket `{path}` has a snapshot schedule: {remedy}")))
 }
 
-/// Fails if a bucket has snapshots. Such a bucket cannot be deleted, so emptying it would be pointless.
-async fn ensure_no_snapshots(connection: &Connection, address: Option<&BucketAddress>) -> Result<()> {
-    let request = om::ListSnapshots { bucket: address.cloned(), limit: 1, ..Default::default() };
-    let list = connection.client.list_snapshots(&connection.context(), request).await?;
-    let request = om::GetContentSummary { bucket: address.cloned(), ..Default::default() };
-    let directory_snapshots = connection.client.content_summary(&connection.context(), request).await?.snapshots;
-    let snapshots = match list.snapshots.first() {
-        Some(snapshot) => format!("snapshot `{}`", snapshot.name),
-        None if directory_snapshots != 0 => "directory snapshots".to_owned(),
-        None => return Ok(()),
-    };
-    let BucketAddress { volume, bucket } = address.cloned().unwrap_or_default();
-    let text = format!("bucket `/{volume}/{bucket}` has {snapshots}: delete its snapshots first");
-    Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
-}
-
-/// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. Fails before deleting
-/// anything if the bucket has snapshots or would get one.
+/// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. For an admin, also deletes
+/// the snapshots of schedules and restores. Fails before deleting anything if other snapshots would remain.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
@@ -139,8 +178,31 @@ pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> R
         // Deleting a link must not empty its target.
         return Ok(());
     }
-    ensure_no_schedule(connection, address).await?;
-    ensure_no_snapshots(connection, Some(address)).await?;
+    let is_admin = is_admin(connection).await?;
+    ensure_deletable(connection, address, is_admin).await?;
+    // ORDER: the snapshots go last. An empty bucket gets no new one, and a delete that fails at a key leaves the
+    // schedule and its snapshots intact.
+    delete_keys(connection, address).await?;
+    abort_uploads(connection, address).await?;
+    if is_admin {
+        delete_automatic_snapshots(connection, address).await?;
+    }
+    Ok(())
+}
+
+async fn delete_automatic_snapshots(connection: &Connection, address: &BucketAddress) -> Result<()> {
+    let snapshots = snapshot::fetch_all(connection, address).await?;
+    for snapshot in snapshots.into_iter().filter(|it| it.origin() != SnapshotOrigin::Manual) {
+        let request = om::DeleteSnapshot { bucket: Some(address.clone()), name: snapshot.name };
+        match connection.client.delete_snapshot(&connection.context(), request).await {
+            Err(error) if error.code != ErrorCode::SnapshotNotFound => return Err(error.into()),
+            _ => {} // Deleted by this command, or expired.
+        }
+    }
+    Ok(())
+}
+
+async fn delete_keys(connection: &Connection, address: &BucketAddress) -> Result<()> {
     let mut request = om::ListVersions { bucket: Some(address.clone()), limit: LIST_LIMIT_MAX, ..Default::default() };
     loop {
         let page = connection.client.list_versions(&connection.context(), request.clone()).await?;
@@ -156,12 +218,11 @@ pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> R
             }
         }
         if !page.truncated {
-            break;
+            return Ok(());
         }
         request.key_marker = page.last_key;
         request.version_marker = page.last_version;
     }
-    abort_uploads(connection, address).await
 }
 
 async fn abort_uploads(connection: &Connection, address: &BucketAddress) -> Result<()> {

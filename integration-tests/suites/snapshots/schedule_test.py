@@ -1,6 +1,7 @@
 """Scheduled snapshots, and what an admin's schedule withstands."""
 
 import json
+import secrets
 from random import Random
 from urllib.error import HTTPError
 
@@ -9,6 +10,7 @@ from botocore.exceptions import ClientError
 
 from harness.objects import read
 from harness.wait import wait_for
+from suites.snapshots.testbed import OWNER, Site
 
 SCHEDULE = ("sh", "snapshot", "schedule")
 
@@ -29,6 +31,7 @@ def test_the_owners_key_cannot_remove_an_admins_snapshots(small_site, owner):
         ("sh", "snapshot", "rename", address, name, "mine"),
         (*SCHEDULE, "set", address, "--every=1s", "--keep=1", "--yes"),
         (*SCHEDULE, "remove", address),
+        (*SCHEDULE, "exempt", address, "--yes"),
     ]:
         refused = owner.attempt(*command)
         assert refused.returncode != 0 and "admin" in refused.stderr, (command, refused.stderr)
@@ -81,3 +84,28 @@ def test_the_s3_volume_gets_a_schedule_before_its_first_bucket(small_site):
     admin.run(*SCHEDULE, "set", "/s3v", "--hourly=24")
     admin.run("sh", "bucket", "create", "/s3v/first")
     assert admin.json(*SCHEDULE, "show", "/s3v/first")["effective"]
+
+
+def test_a_replica_follows_an_exemption(directory, cleanup):
+    for name in ("east", "west"):
+        (directory / name).mkdir()
+    east, west = [Site(directory / name, cleanup, "--datanodes=3") for name in ("east", "west")]
+    owner, address = east.create_user(OWNER), east.create_bucket("cache", "--layout=fso")
+    owner.s3.put_object(Bucket="cache", Key="key", Body=b"data")
+    east.admin.run(*SCHEDULE, "set", "/s3v", "--every=1s", "--keep=900")
+    (secret := directory / "pair.secret").write_text(secrets.token_hex(32))
+    west.pair(east, "east", secret, "--replica")
+    east.pair(west, "west", secret)
+
+    def scheduled():
+        listed = west.admin.attempt("sh", "snapshot", "list", address)
+        return listed.returncode == 0 and "auto-" in listed.stdout
+
+    wait_for("the replica has a scheduled snapshot", scheduled)
+    east.admin.run(*SCHEDULE, "exempt", address, "--yes")
+    wait_for("the replica is exempt", lambda: west.admin.json(*SCHEDULE, "show", address)["exempt"])
+    wait_for("the replica has no scheduled snapshot", lambda: not scheduled())
+    east.admin.run(*SCHEDULE, "remove", address)
+    wait_for("the default applies to the replica again", scheduled)
+    east.admin.run("sh", "bucket", "delete", address, "--recursive", "--yes")
+    wait_for("the replica has no such bucket", lambda: "cache" not in west.admin.run("sh", "bucket", "list", "/s3v"))
