@@ -52,6 +52,7 @@ impl Tx<'_> {
             has_fallback: source.has_fallback,
             restored_from: source.etag_generation(),
             replaced_by_user: source.replaced_by_user,
+            has_unverified_data: source.has_unverified_data,
             ..KeyRow::default()
         })
     }

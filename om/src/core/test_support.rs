@@ -46,6 +46,8 @@ pub(super) struct CoreFixture {
     pub settings: Settings,
     directories: DirectoryCache,
     pub now_ms: u64,
+    /// The time of the last command that changed rows.
+    previous_ms: u64,
     /// The confirmed time, which limits expiry.
     pub expiry_ms: u64,
     pub rng: SeededRng,
@@ -63,6 +65,7 @@ impl CoreFixture {
             settings: SETTINGS,
             directories: DirectoryCache::default(),
             now_ms: 1_000_000,
+            previous_ms: 0,
             expiry_ms: u64::MAX,
             rng: SeededRng::new(seed),
         }
@@ -105,6 +108,9 @@ impl CoreFixture {
         if effects.reply.is_err() {
             assert!(effects.rows.is_empty(), "a rejected command must not change any rows");
         }
+        if !effects.rows.is_empty() {
+            self.previous_ms = stamp.now_ms;
+        }
         migrate::test_support::write_as(self.layout, &mut effects.rows);
         self.overlay.add(self.sequence, &effects.rows);
         self.unapplied.push((self.sequence, effects.rows));
@@ -118,7 +124,7 @@ impl CoreFixture {
     pub fn stamp(&self) -> Stamp {
         Stamp {
             now_ms: self.now_ms,
-            previous_ms: 0,
+            previous_ms: self.previous_ms,
             term: self.term,
             sequence: self.sequence,
             layout: self.layout.max(LAYOUT_FLOOR),

@@ -167,6 +167,11 @@ pub fn reach(address: &Bucket) -> Required {
     Ok(vec![RequiredAccess::to_reach(convert::address(address.clone())?)])
 }
 
+/// Requires LIST on the bucket of a restore. The handler of an undo checks the paths that its restore has recorded.
+pub fn restore(request: &om::StartRestore) -> Required {
+    if request.undo == 0 { root(&request.bucket, Right::List, Operation::Stat) } else { reach(&request.bucket) }
+}
+
 /// Requires READ on the volume if the address has no bucket, and otherwise what `on_bucket` does.
 pub fn volume_or(address: &Bucket, on_bucket: impl FnOnce(&Bucket) -> Required) -> Required {
     match address {

@@ -48,10 +48,10 @@ pub fn unless_volume(address: &Option<om::BucketAddress>) -> Result<Option<Needs
     address.as_ref().is_none_or(|address| !address.bucket.is_empty()).then(|| bucket(address)).transpose()
 }
 
-/// Returns the actions that compare the paths of a restore with their past. The handler checks those of an undo.
+/// Returns the actions that compare the paths of a restore with their past.
 pub fn restore(request: &om::StartRestore) -> Result<Needs, Error> {
     let whole = [om::RestorePath::default()];
-    let paths = if request.paths.is_empty() && request.undo == 0 { &whole[..] } else { &request.paths };
+    let paths = if request.paths.is_empty() { &whole[..] } else { &request.paths };
     Ok(paths.iter().fold(bucket(&request.bucket)?, |needs, path| {
         needs.grant(Action::ListBucket, Target::Changes(path.path.clone())).grant_if(
             !path.to.is_empty(),

@@ -83,7 +83,7 @@ async fn pins_end_only_by_the_confirmed_time() {
     let execute = |change, expiry_ms| {
         let mut core = Core::new(fixture.om.shared.config.settings());
         core.set_expiry_time(expiry_ms);
-        let stamp = Stamp { now_ms: end_ms + 1000 * HOUR_MS, term: 1, sequence: 100, layout: LAYOUT };
+        let stamp = Stamp { now_ms: end_ms + 1000 * HOUR_MS, previous_ms: 0, term: 1, sequence: 100, layout: LAYOUT };
         core.execute(&*store, stamp, Command::ChangePins(change).into()).unwrap()
     };
     assert!(execute(PinChange::Expire, end_ms - 1).rows.is_empty());

@@ -86,6 +86,9 @@ async fn a_deny_holds_for_each_key_of_a_restore() {
             (RestoreState::Incomplete, "open/copy/secret/pay".into())
         );
         assert!(lake.has_key("open/copy/b").await && !lake.has_key("open/copy/secret/pay").await);
+        let Ok(Reply::RestorePlan(mut planned)) = lake.run("bob", plan("")).await else { panic!("no plan") };
+        planned.changes.retain(|change| !change.cause.is_empty());
+        assert_eq!(paths(&planned.changes), "data/secret/pay k");
         assert_eq!(paths(&lake.restore("bob", start("", "")).await.skipped_changes), "data/secret/pay k");
 
         // A move back needs what a rename does.
@@ -130,6 +133,17 @@ async fn a_user_restores_only_her_own_prefix_and_only_while_she_may() {
     assert!(status.state() == RestoreState::Done && lake.has_key("open/a").await, "{status:?}");
     assert!(lake.finish_restore("alice", status.id).await.is_ok());
     assert_eq!(lake.finish_restore("carol", status.id).await, Err(ErrorCode::KeyNotFound));
+
+    // An undo names no path, and needs the permissions on those of its restore.
+    let undo = om::StartRestore { bucket: super::policy_test::lake(), undo: status.id, ..Default::default() };
+    let dry_run = Op::PlanRestore(om::PlanRestore { restore: Some(undo.clone()), ..Default::default() });
+    assert!(lake.run("carol", dry_run.clone()).await.is_err());
+    lake.attach("bob", false, &allowed[1..]).await;
+    lake.expect("bob", [(dry_run.clone(), false), (Op::StartRestore(undo.clone()), false)]).await;
+    lake.attach("bob", false, &allowed).await;
+    lake.expect("bob", [(dry_run, true)]).await;
+    assert_eq!(lake.restore("bob", Op::StartRestore(undo)).await.state(), RestoreState::Done);
+    assert!(!lake.has_key("open/a").await);
     lake.0.clock.advance(7 * DAY_MS);
     assert_eq!(lake.finish_restore("alice", status.id).await, Err(ErrorCode::KeyNotFound));
 }
@@ -363,6 +377,24 @@ async fn a_legal_hold_returns_only_for_a_user_who_may_set_it() {
         assert_eq!((status.done.unwrap().total(), status.skipped), counts, "{status:?}");
         assert!(causes(&status).iter().all(|cause| cause.starts_with("k: its lock was not restored")), "{status:?}");
     }
+}
+
+#[tokio::test]
+async fn an_object_that_was_public_returns_without_its_acl_once_that_is_blocked() {
+    let lake = Lake::new(true).await;
+    let (grantee, permission) = (om::S3Grantee::AllUsers as i32, om::S3Permission::Read as i32);
+    let acl = Some(om::S3Acl { grants: vec![om::S3Grant { grantee, permission, ..Default::default() }] });
+    let block = |block_public_acls| {
+        let block = om::PublicAccessBlock { block_public_acls, ..Default::default() };
+        super::policy_test::setting(om::SettingKind::PublicAccessBlock, block.encode_to_vec())
+    };
+    let public = put_with("k", om::ObjectMeta { acl, ..Default::default() });
+    lake.expect("alice", [block(false), public, snapshot(), remove("k", false), block(true)].map(|op| (op, true)))
+        .await;
+    let status = lake.restore("alice", start("k", "")).await;
+    assert!(matches!(&causes(&status)[..], [only] if only.starts_with("k: its S3 ACL was not restored")), "{status:?}");
+    let Ok(Reply::KeyFound(found)) = lake.run("alice", get("k")).await else { panic!("no key") };
+    assert_eq!(found.info.unwrap().meta.unwrap().acl, None);
 }
 
 #[tokio::test]

@@ -63,8 +63,13 @@ impl LocalLog {
         }
         inner.0 = Core::sequence_floor(&change).max(inner.0 + 1);
         let term = self.term.load(Ordering::SeqCst);
-        let stamp =
-            Stamp { now_ms: self.clock.now_ms(), term, sequence: inner.0, layout: self.layout.load(Ordering::SeqCst) };
+        let stamp = Stamp {
+            now_ms: self.clock.now_ms(),
+            previous_ms: 0,
+            term,
+            sequence: inner.0,
+            layout: self.layout.load(Ordering::SeqCst),
+        };
         let effects = execute(&self.settings, &NamespaceView::uncached(&*self.store), stamp, change)
             .map_err(|error| crate::error::store(&error))?;
         self.store.write(&effects.rows).map_err(|error| crate::error::store(&error))?;

@@ -23,7 +23,7 @@ use super::upload::UploadId;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–29, 32–34 and 40–62 in use.
+/// A key or directory. Tags 1–29, 32–35 and 40–62 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -179,6 +179,9 @@ pub struct KeyRow {
     /// not recorded.
     #[prost(uint64, tag = "58")]
     pub replaced_by_user: u64,
+    /// Whether such a rewrite came directly from the client of a user who is no admin. Since layout version 5.
+    #[prost(bool, tag = "35")]
+    pub has_unverified_data: bool,
     /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory above.
     #[prost(fixed32, optional, tag = "60")]
     pub copied_key_crc32c: Option<u32>,

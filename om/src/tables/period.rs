@@ -33,7 +33,7 @@ pub struct PeriodRow {
     pub ended_by: u64,
 }
 
-/// The state of a bucket's history. Tags 1–3 in use.
+/// The state of a bucket's history. Tags 1–4 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct HistoryRow {
     /// The history time from which all periods are known.
@@ -45,6 +45,9 @@ pub struct HistoryRow {
     /// Whether records were dropped, which has moved the start.
     #[prost(bool, tag = "3")]
     pub is_trimmed: bool,
+    /// Whether the bucket had versions in an earlier release.
+    #[prost(bool, tag = "4")]
+    pub is_upgraded: bool,
 }
 
 /// The spans of the cluster's time that have a history, oldest first. Absent = all times have. Tag 1 in use.
@@ -116,6 +119,6 @@ mod tests {
     fn matches_documented_examples() {
         let row = KeyRow { generation: 5, current_from_ms: 7, current_until_ms: 8, ..KeyRow::default() };
         check_example(&PeriodRow { row, ended_by: 9 }, "period");
-        check_example(&HistoryRow { complete_from_ms: 6, records: 1, is_trimmed: false }, "period_end");
+        check_example(&HistoryRow { complete_from_ms: 6, records: 1, ..HistoryRow::default() }, "period_end");
     }
 }

@@ -11,8 +11,8 @@ use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
     acl, bucket, cluster_pair, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity, inode, key,
-    ldap_entry, lifecycle, meta, open, part, past, period, pinned, ranger, revocation, schedule, secret, setting, shared, site,
-    snapshot, snapshot_restore, upload, usage, version, volume, work,
+    ldap_entry, lifecycle, meta, open, part, past, period, pinned, ranger, revocation, schedule, secret, setting,
+    shared, site, snapshot, snapshot_restore, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -45,12 +45,13 @@ rows! {
         spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
         backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
         access_changed_epoch restored_from replaced_by_user copied_key_crc32c deletion current_from_ms current_until_ms
+        has_unverified_data
         properties
     }
     past::PropertiesRow { quota_bytes quota_names admin_quota_bytes admin_quota_names is_snapshottable }
     deletion::DeletionRow { mark parent_mark; text path region }
     period::PeriodRow { row ended_by }
-    period::HistoryRow { complete_from_ms records is_trimmed }
+    period::HistoryRow { complete_from_ms records is_trimmed is_upgraded }
     period::ErasRow { eras }
     period::Era { from_ms offset_ms is_lost }
     snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c }

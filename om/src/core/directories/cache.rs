@@ -168,7 +168,7 @@ mod tests {
         put(DirectoryId::ROOT, "c", outer, 6);
         assert_eq!(cache.path_of(bucket, inner, 6), Some(b"c/b/".to_vec()));
 
-        cache.begin_command(Stamp { term: 2, sequence: 6, now_ms: 0, layout: 1 });
+        cache.begin_command(Stamp { term: 2, sequence: 6, now_ms: 0, previous_ms: 0, layout: 1 });
         assert_eq!(cache.path_of(bucket, inner, 6), None, "a new leader reuses sequence numbers");
     }
 }

@@ -72,6 +72,8 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
         target_replication: if replication == old.replication() { old.target_replication } else { 0 },
         has_fallback,
         replaced_by_user: tx.stamp.sequence,
+        has_unverified_data: old.has_unverified_data
+            || tx.caller.direct && !tx.caller.admin && crate::migrate::records_periods(tx.stamp.layout),
         ..with_blocks(tx, id, old, &blocks)?
     };
     let response = response(&bucket, &row);

@@ -1,5 +1,6 @@
 //! Executes the steps of a restore. A change that is refused is recorded as skipped, and the restore goes on.
 
+use std::convert::identity;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::Op};
 
-use super::change::{Base, Change, Kind, OPEN, is_unchanged, lock_of, without_lock};
+use super::change::{Base, Change, Kind, OPEN, is_unchanged, lock_of, without_lock, without_s3_acl};
 use super::directory::{self, Applied, unless_refused};
 use super::rights::{Checks, Rights};
 use super::sides::{Shape, Side, Sides};
@@ -283,14 +284,24 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
         let mut row =
             restore.restored(Base::New { row: &data, now_ms }, &restore.with_owner(self.change.index, stored));
-        let refused_part = unless_refused("lock", self.check_lock(&row, lock_of(&data)))?;
-        if let Some(refusal) = &refused_part {
-            if let Kind::Update { source, before } = &self.change.kind
-                && !restore.changes_row(before, &without_lock(source.row.clone()))
-            {
+        let mut refused_part = None;
+        if row.meta.as_ref().is_some_and(|meta| meta.s3_acl.is_some()) {
+            refused_part = unless_refused("S3 ACL", self.checks.put_with_lock(&row, None).map(drop))?;
+            row = if refused_part.is_some() { without_s3_acl(row) } else { row };
+        }
+        if let Some(refusal) = unless_refused("lock", self.check_lock(&row, lock_of(&data)))? {
+            row = without_lock(row);
+            refused_part = Some(match refused_part {
+                Some(first) => Error::new(first.code, format!("{}; {}", first.message, refusal.message)),
+                None => refusal,
+            });
+        }
+        if let (Some(refusal), Kind::Update { before, .. }) = (&refused_part, &self.change.kind) {
+            // A new version would only repeat the present one.
+            let rest = if row.meta.as_ref().is_none_or(|it| it.s3_acl.is_none()) { without_s3_acl } else { identity };
+            if !restore.changes_row(&rest(before.clone()), &without_lock(row.clone())) {
                 return Err(refusal.clone().into());
             }
-            row = without_lock(row);
         }
         let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };
         let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));

@@ -141,6 +141,10 @@ pub(super) fn without_lock(row: KeyRow) -> KeyRow {
     KeyRow { meta: row.meta.and_then(|meta| MetaRow { lock: None, ..meta }.unless_empty()), ..row }
 }
 
+pub(super) fn without_s3_acl(row: KeyRow) -> KeyRow {
+    KeyRow { meta: row.meta.and_then(|meta| MetaRow { s3_acl: None, ..meta }.unless_empty()), ..row }
+}
+
 /// Returns `own` with the parts of the lock `source` that protect more. A restore never weakens a lock.
 fn stronger_lock(own: Option<LockRow>, source: Option<LockRow>) -> Option<LockRow> {
     let (old, source) = (own.unwrap_or_default(), source.unwrap_or_default());
@@ -266,6 +270,7 @@ impl Restore {
             has_fallback: own.has_fallback,
             restored_from: own.restored_from,
             replaced_by_user: own.replaced_by_user,
+            has_unverified_data: own.has_unverified_data,
 
             // These identify the row or record its own history. They are new in a new row.
             generation: own.generation,

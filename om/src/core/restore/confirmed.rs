@@ -103,7 +103,7 @@ impl<'a> Since<'a> {
         names.iter().try_fold(false, |found, name| Ok(found || self.has_name(name)?))
     }
 
-    /// Returns whether the restored path itself was changed, or leads through other directories than before.
+    /// Returns whether the restored path itself was changed, or a directory above it.
     pub fn has_top(&self, path: &RestorePath, top: &Top) -> Result<bool, CoreError> {
         let target = path.target();
         let prefix = match Shape::of(self.sides.restore, path) {
@@ -114,12 +114,8 @@ impl<'a> Since<'a> {
                 return Ok(digest(root) != self.dry_run.root_crc32c);
             }
             Shape::Tree => {
-                let is_as_in_source = |depth: usize| {
-                    path.to.is_empty()
-                        && top.source_ancestors.get(depth).is_some_and(|it| it.id == top.ancestors[depth].id)
-                };
-                for (depth, directory) in top.ancestors.iter().enumerate() {
-                    if !is_as_in_source(depth) && self.has_name(&directory.name)? {
+                for directory in &top.ancestors {
+                    if self.has_name(&directory.name)? {
                         return Ok(true);
                     }
                 }

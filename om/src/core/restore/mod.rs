@@ -10,8 +10,8 @@
 mod apply;
 mod change;
 pub(crate) mod changed;
-mod directory;
 mod confirmed;
+mod directory;
 mod moves;
 pub(crate) mod plan;
 pub(crate) mod record;
@@ -38,6 +38,7 @@ mod trash_test;
 
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_encryption::SSE_KMS;
 use ozone_proto::om::v1::om_response::Op;
 
 pub(super) use self::record::{forget_all, reader_of};
@@ -47,6 +48,7 @@ use super::directories::children::without_slash;
 use super::snapshots::history::AsOf;
 use super::transaction::Tx;
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
+use crate::tables::key::KeyRow;
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::RestoreRow;
 
@@ -88,6 +90,8 @@ struct Restore {
     before: AsOf,
     /// The last command whose changes the comparison looks for.
     until: u64,
+    /// The SSE-KMS key of the bucket's default encryption.
+    kms_key: Option<String>,
 }
 
 impl Restore {
@@ -106,6 +110,11 @@ impl Restore {
     /// Returns the sequence number of the source's snapshot, unless the source is the versions.
     fn snapshot(&self) -> Option<u64> {
         (self.row.source.versions_as_of_ms == 0).then_some(self.row.snapshot)
+    }
+
+    /// Returns whether the bucket has encrypted an object with an SSE-KMS key that is no longer its default.
+    fn has_former_key(&self, row: &KeyRow) -> bool {
+        row.encryption().is_some_and(|it| it.is_added && it.kind == SSE_KMS && Some(&it.key) != self.kms_key.as_ref())
     }
 
     const fn scope(&self) -> Scope {

@@ -11,7 +11,7 @@ use prost::Message;
 use super::apply::{Next, Step};
 use super::change::{Change, Kind};
 use super::request::{self, Request};
-use super::rights::{self, Checks, Rights};
+use super::rights::{self, Checks, Rights, WithoutModes};
 use super::sides::{Shape, Sides};
 use super::walk::{Event, Walk};
 use super::{Restore, RestoreCommand, changed, record, tally};
@@ -102,16 +102,9 @@ fn require_history(view: &NamespaceView<'_>, restore: &Restore) -> Result<(), Co
     Err(Error::new(ErrorCode::SnapshotNotFound, text).into())
 }
 
-/// Checks what the command does not: the access to paths that the request does not name, and that each prefix existed.
-fn check_paths(
-    sides: Sides<'_>,
-    settings: &Settings,
-    (request, user): (&Request, Option<&dyn Rights>),
-) -> Result<(), CoreError> {
-    let Sides { view, restore, .. } = sides;
-    if request.is_undo() {
-        rights::authorize_all(view, settings, restore, user)?;
-    }
+/// Checks that each prefix had a key at the time of a restore from versions, which takes too long for the command.
+fn check_prefixes(sides: Sides<'_>) -> Result<(), CoreError> {
+    let restore = sides.restore;
     for path in restore.row.paths.iter().filter(|it| !it.path.is_empty() && Shape::of(restore, it) == Shape::Prefix) {
         if restore.snapshot().is_none() && !sides.source_has(&path.path)? {
             return Err(request::missing(restore, &path.path));
@@ -127,16 +120,16 @@ pub(crate) fn start(
     (caller, user): (&Caller, Option<&dyn Rights>),
     request: Request,
 ) -> Result<RestoreCommand, CoreError> {
-    let denial = request.resolve(view, settings, caller).and_then(|restore| {
-        let caller = rights::in_restore(caller.clone());
+    let checked = request.authorize_undo(view, settings, (caller, user)).and_then(|request| {
+        let (restore, caller) = (request.resolve(view, settings, caller)?, request.reader(caller));
         let permissions = rights::listing(view, settings, &caller, (request.address(), &restore.bucket))?;
         let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
-        check_paths(sides, settings, (&request, user))?;
-        denial(sides, settings, user)
+        check_prefixes(sides)?;
+        denial(sides, settings, user)?.map_or(Ok(request), |error| Err(error.into()))
     });
-    match denial {
-        Ok(None) => Ok(RestoreCommand::Start(Box::new(request))),
-        Ok(Some(error)) | Err(CoreError::Rejected(error)) => Ok(RestoreCommand::Refuse(error)),
+    match checked {
+        Ok(request) => Ok(RestoreCommand::Start(Box::new(request))),
+        Err(CoreError::Rejected(error)) => Ok(RestoreCommand::Refuse(error)),
         Err(stop) => Err(stop),
     }
 }
@@ -190,8 +183,10 @@ pub(crate) fn dry_run(
     let invalid = || Error::invalid("invalid cursor: it is not from an earlier page of this dry run");
     let earlier = (!cursor.is_empty()).then(|| Cursor::decode(cursor).map_err(|_| invalid())).transpose()?;
     let is_first = earlier.is_none();
-    let request =
-        &earlier.as_ref().map_or_else(|| request.clone(), |it| request.clone().with_time_of(&it.confirmation));
+    let mut request = request.clone().authorize_undo(view, settings, (caller, user))?;
+    if let Some(cursor) = &earlier {
+        request = request.with_time_of(&cursor.confirmation);
+    }
     let restore = request.resolve(view, settings, caller)?;
     let Cursor { position, mut tally, until, confirmation } = match earlier {
         Some(cursor) => Some(cursor).filter(|it| restore.has_source_of(&it.confirmation)).ok_or_else(invalid)?,
@@ -201,14 +196,26 @@ pub(crate) fn dry_run(
             ..Cursor::default()
         },
     };
-    let (restore, caller) = (Restore { until, ..restore }, &rights::in_restore(caller.clone()));
+    let (restore, caller) = (Restore { until, ..restore }, &request.reader(caller));
     let permissions = rights::listing(view, settings, caller, (request.address(), &restore.bucket))?;
     let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
-    if is_first || request.is_undo() {
-        check_paths(sides, settings, (request, user))?;
+    if is_first {
+        check_prefixes(sides)?;
     }
     let mut changes = Vec::new();
-    let end = page(sides, position, |walk, change| {
+    let end = page(sides, position, |walk, mut change| {
+        if let Some(user) = user {
+            // The modes of directories that the restore has yet to bring back cannot be checked.
+            let user = if walk.is_settled(&change) { user } else { &WithoutModes(user) };
+            match (Checks { context: (view, settings, 0), restore: &restore, user: Some(user), change: &change }).all()
+            {
+                Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
+                    change.kind = Kind::Skip { action: change.to_wire().action(), cause: error.message };
+                }
+                Ok(_) | Err(CoreError::Rejected(_)) => {}
+                Err(stop) => return Err(stop),
+            }
+        }
         tally::add(sides, &mut tally, &change, walk.ancestors())?;
         changes.extend(Some(change.to_wire()).filter(|change| change.action() != RestoreAction::Unspecified));
         Ok(changes.len() < page_limit(limit))

@@ -11,6 +11,7 @@ use super::Restore;
 use super::request::Request;
 use crate::core::command::{Address, Caller};
 use crate::core::identity::origin;
+use crate::core::keys::encryption::default_kms_key;
 use crate::core::queries::list::page_limit;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
@@ -59,7 +60,8 @@ pub(super) fn load_active(
 ) -> Result<Option<(Restore, ProgressRow)>, CoreError> {
     let Some(progress) = active(view, id, undo)? else { return Ok(None) };
     let Some((bucket, address)) = bucket::by_id(view, id)?.zip(bucket_address(view, id)?) else { return Ok(None) };
-    Ok(Some((Restore { address, bucket, row: row(view, id, undo)?, before: Some(undo), until: undo }, progress)))
+    let (row, kms_key) = (row(view, id, undo)?, default_kms_key(view, &bucket)?);
+    Ok(Some((Restore { address, bucket, row, before: Some(undo), until: undo, kms_key }, progress)))
 }
 
 /// Returns the restores of a bucket that have not ended, with their IDs. The first one runs, and the others wait.

@@ -6,16 +6,19 @@ use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
-use ozone_proto::om::v1::{self as om, RestorePath};
+use ozone_proto::om::v1::{self as om, RestorePath, om_request::Op};
 use prost::Message;
 
+use super::rights::Rights;
 use super::sides::{Shape, Sides};
 use super::source::{Finder, Found, Wanted};
 use super::{Restore, lossy, record, rights, without_slash};
+use crate::core::access::{self, Extent, Question};
 use crate::core::buckets::link;
 use crate::core::command::{Address, Caller};
 use crate::core::directories::path::Path;
 use crate::core::directories::tree::find_file_or_directory;
+use crate::core::keys::encryption::default_kms_key;
 use crate::core::snapshots::snapshot::{check_name, check_writable, snapshot_not_found};
 use crate::core::versions::periods;
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
@@ -31,6 +34,8 @@ pub struct Request {
     wanted: Wanted,
     paths: Vec<RestorePath>,
     confirmed: Option<Confirmation>,
+    /// For an undo by a user who is no admin, the user with the access that she has to its paths.
+    undoer: Option<Caller>,
 }
 
 pub(super) fn is_in(directory: &[u8], path: &[u8]) -> bool {
@@ -54,16 +59,35 @@ impl Request {
         };
         let confirmed = (!confirmation.is_empty()).then(|| Confirmation::decode(confirmation)).transpose();
         let confirmed = confirmed.map_err(|_| Error::invalid("invalid confirmation: it is not from a dry run"))?;
-        Ok(Self { address, wanted, paths, confirmed })
+        Ok(Self { address, wanted, paths, confirmed, undoer: None })
     }
 
     pub(super) const fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Returns whether only the bucket's rows tell which paths the request restores.
-    pub(super) const fn is_undo(&self) -> bool {
-        matches!(self.wanted, Wanted::Undo(_))
+    /// Checks an undo as a request that names the paths of its restore.
+    pub(super) fn authorize_undo(
+        mut self,
+        view: &NamespaceView<'_>,
+        settings: &Settings,
+        (caller, user): (&Caller, Option<&dyn Rights>),
+    ) -> Result<Self, CoreError> {
+        if let (Wanted::Undo(id), Some(user)) = (&self.wanted, user) {
+            let bucket = find_bucket(view, &self.address)?;
+            record::visible(view, caller, (&self.address, &bucket), *id)?;
+            let paths = record::targets(view, BucketId(bucket.id), *id)?.unwrap_or_default();
+            let start = om::StartRestore { bucket: Some(self.address.to_wire()), paths, ..Default::default() };
+            let (mut undoer, required) = user.of(view, &Op::StartRestore(start))?;
+            access::require(view, settings, &mut undoer, Question::new(&required, Extent::Limited))?;
+            self.undoer = Some(undoer);
+        }
+        Ok(self)
+    }
+
+    /// Returns the caller whose permissions limit the directories that the restore reads.
+    pub(super) fn reader(&self, caller: &Caller) -> Caller {
+        rights::in_restore(self.undoer.as_ref().unwrap_or(caller).clone())
     }
 
     /// Finds the source for a time. This reads all snapshots, so it runs before the command.
@@ -100,7 +124,7 @@ impl Request {
             Wanted::Time(_) => return Err(Error::internal("no source was chosen for the time").into()),
             Wanted::Versions { time_ms, journal } => {
                 let covered = periods::covered(finder.view, BucketId(finder.bucket.id), *time_ms)?;
-                row.history_ms = covered.map_err(|gap| finder.refusal(*time_ms, &gap))?;
+                row.history_ms = covered.map_err(|gap| finder.refusal(*time_ms, &gap.reason))?;
                 row.source.versions_as_of_ms = *time_ms;
                 row.snapshot = finder.at(*journal)?.map_or(0, |it| it.row.sequence);
                 return Ok(None);
@@ -146,7 +170,8 @@ impl Request {
         let finder = Finder { view, address: &self.address, bucket: &bucket, paths: &self.paths };
         let found = self.find_source(&finder, caller, &mut row)?;
         let address = source.unwrap_or_else(|| self.address.clone());
-        let mut restore = Restore { address, bucket, row, before: None, until: u64::MAX };
+        let kms_key = default_kms_key(view, &bucket)?;
+        let mut restore = Restore { address, bucket, row, before: None, until: u64::MAX, kms_key };
         if self.confirmed.is_some_and(|confirmed| !restore.has_source_of(&confirmed)) {
             let text = "the restore's source is not that of the dry run; repeat the dry run";
             return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
@@ -163,10 +188,11 @@ impl Request {
         let whole = [RestorePath { path: Bytes::copy_from_slice(directory), ..RestorePath::default() }];
         let requested = match self.paths.is_empty() {
             false => &self.paths,
-            true if self.is_undo() || !shown.is_empty() => &undone,
+            true if restore.row.source.undone != 0 || !shown.is_empty() => &undone,
             true => &whole[..],
         };
-        let permissions = rights::listing(view, settings, caller, (&self.address, &restore.bucket))?;
+        let reader = self.reader(caller);
+        let permissions = rights::listing(view, settings, &reader, (&self.address, &restore.bucket))?;
         let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
         let resolver = Resolver { sides, directory, shown, undone: &undone };
         let paths = requested.iter().map(|path| resolver.resolve(path)).collect::<Result<Vec<_>, _>>()?;
@@ -257,7 +283,7 @@ impl Resolver<'_> {
         if !self.shown.is_empty() && !self.shown.iter().any(is_shown) {
             let snapshot = &restore.row.source.snapshot;
             let text =
-                format!("snapshot `{snapshot}` has only the paths that its restore has changed, and not `{path}`");
+                format!("snapshot `{snapshot}` has only the paths that its restore has changed, and not `./{path}`");
             return Err(Error::new(ErrorCode::KeyNotFound, text).into());
         }
         if !exists && undone.is_none() {

@@ -2,6 +2,7 @@
 
 use ozone_common::ErrorCode;
 use ozone_common::id::BucketId;
+use ozone_common::time::Utc;
 use ozone_proto::om::v1::{self as om, RestoreState};
 
 use super::test_support::{Bucket, admin, at, from, path};
@@ -215,27 +216,15 @@ fn a_time_that_the_versions_do_not_cover_is_refused() {
     let mut bucket = Bucket::new(1, Layout::ObjectStore);
     let unversioned = bucket.steps("put k 1").fixture.now_ms;
     bucket.steps("put k 2").update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
-    assert!(
-        refusal(&bucket, unversioned).ends_with("it has no snapshots, and its versioning was not enabled at that time")
-    );
+    let enabled = bucket.fixture.now_ms;
+    let expected = format!("it has no snapshots, and its history of versions begins at {}", Utc::from_ms(enabled));
+    assert!(refusal(&bucket, unversioned).ends_with(&expected));
 
-    let then = bucket.fixture.now_ms;
-    let rule = om::lifecycle::Rule { noncurrent_days: 2, ..Default::default() };
-    let document = Some(prost::Message::encode_to_vec(&om::Lifecycle { rules: vec![rule] }).into());
-    let kind = om::SettingKind::Lifecycle;
-    bucket.run(Command::PutSetting { address: at(), caller: admin(), kind, document }).unwrap();
-    bucket.fixture.now_ms = then + 2 * 86_400_000;
-    assert_eq!(bucket.plan(&as_of(then)).unwrap().changes, []);
-    bucket.fixture.now_ms += 1;
-    assert!(refusal(&bucket, then).ends_with("a lifecycle rule deletes its versions after 2 days"));
-
+    // An overwrite under suspended versioning erases a version.
     bucket.update(BucketChange { versioning: Some(Versioning::Suspended), ..BucketChange::default() });
-    let suspended = bucket.fixture.now_ms;
-    bucket.update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });
-    assert!(refusal(&bucket, suspended).ends_with("its versioning was not enabled at that time"));
-    for time in [suspended - 1, suspended + 1] {
-        assert_eq!(bucket.plan(&as_of(time)).unwrap().source.unwrap().versions_as_of_ms, time);
-    }
+    let status = bucket.steps("put k 3").restore(&as_of(enabled));
+    assert_eq!(skipped(&status), ["k: its version of that time was erased, and no snapshot has it"]);
+    assert_eq!((status.state(), bucket.listing().as_str()), (RestoreState::Incomplete, "k=3"));
 }
 
 #[test]

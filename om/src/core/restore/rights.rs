@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::Restore;
-use super::change::{Base, Change, Kind};
+use super::change::{Base, Change, Kind, without_s3_acl};
 use super::sides::{Place, Side};
 use crate::core::access::{self, Extent, Permissions, Question};
 use crate::core::buckets::admin_quota::QuotaRights;
@@ -25,6 +25,16 @@ use crate::tables::version::VersionId;
 pub(crate) trait Rights: Send + Sync + std::fmt::Debug {
     /// Returns the caller and the required access that `op` would have as a call of hers.
     fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError>;
+}
+
+/// A user's permissions, apart from modes and owners.
+#[derive(Debug)]
+pub(super) struct WithoutModes<'a>(pub &'a dyn Rights);
+
+impl Rights for WithoutModes<'_> {
+    fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError> {
+        self.0.of(view, op).map(|(caller, required)| (Caller { superuser: true, ..caller }, required))
+    }
 }
 
 /// Returns whether modes and owners do not bind the caller. They do not bind a bucket's owner, who can turn them off
@@ -152,12 +162,17 @@ impl Checks<'_> {
         self.check(&Op::LookupKey(lookup)).map(drop)
     }
 
-    /// Checks that the user may create or overwrite the path with `row`.
+    /// Checks that the user may create or overwrite the path with `row`. A file can return without its S3 ACL.
     fn put(&self, row: &KeyRow) -> Checked {
-        self.put_with_lock(row, None)
+        match self.put_with_lock(row, None) {
+            Err(CoreError::Rejected(_)) if !row.is_directory() => {
+                self.put_with_lock(&without_s3_acl(row.clone()), None)
+            }
+            checked => checked,
+        }
     }
 
-    /// Like [`Self::put`], for a request that also sets `lock`.
+    /// Checks a request that writes all of `row` to the path, and also sets `lock`.
     pub fn put_with_lock(&self, row: &KeyRow, lock: Option<LockRow>) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         let lock = lock.map(|LockRow { mode, until_ms, legal_hold: held }| om::Lock { mode, until_ms, held });
@@ -244,8 +259,8 @@ impl Checks<'_> {
         ops.iter().try_for_each(|op| self.check(op).map(drop))?;
         match last {
             Some(op) if !has_other_rest && old.implicit == new.implicit => self.check(&op),
-            Some(op) => self.check(&op).and_then(|_| self.put(new)),
-            None => self.put(new),
+            Some(op) => self.check(&op).and_then(|_| self.put_with_lock(new, None)),
+            None => self.put_with_lock(new, None),
         }
     }
 }

@@ -125,7 +125,12 @@ impl Finder<'_> {
             Versioning::Off => None,
             _ => match periods::covered(self.view, BucketId(self.bucket.id), time_ms)? {
                 Ok(_) => return Ok(Wanted::Versions { time_ms, journal: latest.map_or(0, |it| it.row.sequence) }),
-                Err(gap) => Some(gap),
+                Err(gap) if gap.is_unversioned => Some(gap.reason),
+                // The user expects the state of that very time, so only she may settle for a snapshot.
+                Err(gap) => {
+                    let advice = latest.map(|it| format!("; restore from snapshot `{}` instead", it.full_name()));
+                    return Err(self.refusal(as_of_ms, &(gap.reason + &advice.unwrap_or_default())));
+                }
             },
         };
         // A time that is displayed without its fraction selects the first snapshot that displays it.

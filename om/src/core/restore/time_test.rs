@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ozone_common::ErrorCode;
 use ozone_common::id::BucketId;
 use ozone_consensus::timeline::Mark;
+use ozone_kvstore::{Batch, Store};
 use ozone_proto::om::v1::lifecycle::Rule;
 use ozone_proto::om::v1::{self as om, RestoreState};
 use ozone_proto::schedule::DAY_MS;
@@ -16,8 +17,8 @@ use crate::core::command::*;
 use crate::core::lifecycle::test_support::{put_rules, run_due_work};
 use crate::core::test_support::{name, put, seeds};
 use crate::core::versions::version;
-use crate::tables::key::Pair;
-use crate::tables::{LAYOUT_FLOOR, period};
+use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, Pair};
+use crate::tables::{LAYOUT_FLOOR, encode, period};
 
 const KEYS: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
 
@@ -86,7 +87,8 @@ struct Outcomes {
 impl Model {
     fn record(&mut self) {
         let keys = keys(&self.bucket);
-        let generations = keys.keys().map(|key| (key.clone(), self.bucket.find(key).unwrap().generation)).collect();
+        let generations =
+            keys.keys().map(|key| (key.clone(), self.bucket.find(key).unwrap().client_generation())).collect();
         self.records.insert(self.bucket.fixture.now_ms, (keys, generations));
     }
 
@@ -112,7 +114,7 @@ impl Model {
         let (key, number) = (KEYS[bucket.fixture.random_below(KEYS.len())], bucket.fixture.sequence);
         let all = versions(bucket);
         let any = all.get(bucket.fixture.random_below(all.len().max(1)));
-        let choice = bucket.fixture.random_below(29);
+        let choice = bucket.fixture.random_below(31);
         let mut step = |step: String| drop(bucket.step(&step));
         match choice {
             0..=3 => step(format!("put {key} {number}")),
@@ -133,6 +135,7 @@ impl Model {
                 let (key, version) = (name(&it.key), VersionId::parse(&it.version));
                 bucket.run(Command::SetMeta(SetMeta { address: at(), key, version, if_generation: 0, change }))
             })),
+            28 | 29 => step(format!("append {key} 1")),
             21 => self.import(key),
             22 | 23 => {
                 let is_enabled = self.versioned_ms.is_none() || !bucket.fixture.one_in(3);
@@ -176,7 +179,8 @@ impl Model {
         let history = period::history(&self.bucket.fixture.store, BucketId(self.bucket.row().id)).unwrap();
         let is_trimmed = history.is_some_and(|it| it.is_trimmed && it.complete_from_ms > time_ms);
         let has_history = self.versioned_ms.is_some_and(|ms| ms <= time_ms) && !is_trimmed;
-        let moment = if has_history { Some(time_ms) } else { self.snapshot_for(time_ms) };
+        let preceding = self.snapshot_for(time_ms).filter(|_| !is_trimmed);
+        let moment = if has_history { Some(time_ms) } else { preceding };
         let record = moment.map(|ms| self.records[&ms].clone());
         let plan = self.bucket.plan(&request);
         let Some((wanted, generations)) = record.filter(|it| top.is_empty() || it.0.keys().any(|key| is_in(key)))
@@ -307,15 +311,67 @@ fn the_history_of_an_upgraded_bucket_begins_when_the_upgrade_is_finalized() {
     let mut bucket = Bucket::new(1, Layout::ObjectStore);
     bucket.fixture.layout = LAYOUT_FLOOR;
     set_versioning(&mut bucket, Versioning::Enabled);
-    let early = bucket.steps("put a 1, put a 2, put b 1, del b, put c 1").fixture.now_ms;
+    let early = bucket.steps("put a 1, put a 2, put b 1, del b, put c 1, snap s").fixture.now_ms;
     assert_eq!((bucket.find("a").unwrap().current_from_ms, bucket.count(period::ENDS)), (0, 0));
-    assert!(bucket.plan(&as_of(early)).unwrap_err().message.ends_with("begins when the upgrade is finalized"));
+    assert!(bucket.plan(&as_of(early)).unwrap_err().message.contains("begins when the upgrade is finalized"));
     bucket.fixture.now_ms += 1;
     bucket.fixture.upgrade();
     let then = bucket.fixture.now_ms;
-    assert_eq!(bucket.plan(&as_of(early)).unwrap_err().code, ErrorCode::SnapshotNotFound);
+    assert!(bucket.plan(&as_of(early)).unwrap_err().message.ends_with("restore from snapshot `s` instead"));
     bucket.steps("put a 3, put b 3, tag c new").restore(&as_of(then));
     assert_eq!((bucket.listing().as_str(), bucket.find("c").unwrap().object_meta(true).tags.len()), ("a=2 c=1", 0));
+}
+
+#[test]
+fn a_snapshot_from_before_an_append_does_not_replace_the_erased_version() {
+    let mut bucket = Bucket::new(1, Layout::ObjectStore);
+    set_versioning(bucket.steps("write k 1, snap s, append k 1"), Versioning::Enabled);
+    let then = bucket.fixture.now_ms;
+    assert_eq!(skipped(&bucket.steps("erase k").restore(&as_of(then))), ["k".to_owned()].into());
+}
+
+#[test]
+fn a_lock_that_was_removed_after_the_time_returns() {
+    let mut bucket = versioned();
+    bucket.update(BucketChange { lock: Some(BucketLockRow::default()), ..BucketChange::default() });
+    bucket.steps("put k 1");
+    let [held_ms, _] = [true, false].map(|held| {
+        let change = MetaChange::Lock(LockChange { retention: None, legal_hold: Some(held), bypass: false });
+        let hold = SetMeta { address: at(), key: name(b"k"), version: None, if_generation: 0, change };
+        bucket.run(Command::SetMeta(hold)).unwrap();
+        bucket.fixture.now_ms
+    });
+    bucket.restore(&as_of(held_ms));
+    assert_eq!(bucket.find("k").unwrap().object_meta(true).lock.unwrap().held, Some(true));
+}
+
+/// Changes the stored row of a key, as a command that the fixture lacks would.
+fn edit(bucket: &Bucket, key: &str, change: impl FnOnce(KeyRow) -> KeyRow) {
+    let mut rows = Batch::new();
+    let row_key = key::key(BucketId(bucket.row().id), key.as_bytes());
+    rows.put(key::TABLE, row_key, encode(&change(bucket.find(key).unwrap())));
+    bucket.fixture.store.write(&rows).unwrap();
+}
+
+#[test]
+fn data_that_a_user_or_a_former_key_has_replaced_comes_from_a_snapshot() {
+    let encryption = Some(EncryptionRow { kind: 2, key: "wrong".into(), is_added: true, ..EncryptionRow::default() });
+    for (snapshot, is_encrypted, replaced, left) in [("snap s", false, 1, 0), ("", false, 0, 1), ("snap s", true, 1, 0)]
+    {
+        let mut bucket = versioned();
+        let then = bucket.steps("write k 1").steps(snapshot).fixture.now_ms;
+        edit(bucket.steps("convert k"), "k", |row| match is_encrypted {
+            true => {
+                let meta = Some(MetaRow { encryption: encryption.clone(), ..MetaRow::default() });
+                KeyRow { meta, replaced_by_user: 0, ..row }
+            }
+            false => KeyRow { has_unverified_data: true, ..row },
+        });
+        for request in [as_of(then)].into_iter().chain((replaced == 1).then(|| from("s", []))) {
+            let plan = bucket.plan(&request).unwrap();
+            assert_eq!((plan.counts.unwrap().replaced, plan.changes.len() as u64), (replaced, replaced + left));
+        }
+    }
 }
 
 #[test]
@@ -390,10 +446,12 @@ fn what_changes_in_a_tree_after_the_dry_run_is_skipped() {
         ("", "put d/g 3", "d/ d/f=1 d/g=3 d/h=1 e/ e/f=1", "d/g d/h"),
         ("", "mv d/h d/i", "d/ d/f=1 d/i=1 e/ e/f=1", "d/g"),
         ("", "mv e x", "d/ d/f=1 d/g=1 x/ x/f=1", "e/"),
-        ("", "chmod d 700, chmod / 700", "d/ d/f=1 d/g=1 e/ e/f=1", " d/"),
+        ("", "chmod d 700, chmod / 700", "d/ d/f=2 d/h=1 e/ e/f=1", " d/"),
+        ("", "mv d x, mv x d", "d/ d/f=2 d/h=1 e/ e/f=1", "d/"),
+        ("d/f", "mv d x, mv x d", "d/ d/f=2 d/h=1 e/ e/f=1", "d/f"),
         ("d/f", "mv d y, mv e d", "d/ d/f=1 y/ y/f=2 y/h=1", "d/f"),
         ("d/f", "rm d", "e/ e/f=1", "d/f"),
-        ("d/f", "put e/f 3, chmod d 700", "d/ d/f=1 d/h=1 e/ e/f=3", ""),
+        ("d/f", "put e/f 3, put d/h 1", "d/ d/f=1 d/h=1 e/ e/f=3", ""),
     ] {
         let mut bucket = Bucket::new(1, Layout::FileSystemOptimized);
         bucket.steps("mkdir d, mkdir e, put d/f 1, put d/g 1, put e/f 1, snap s, put d/f 2, mv d/g d/h");

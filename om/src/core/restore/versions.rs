@@ -21,7 +21,7 @@ pub(super) enum Source {
     #[default]
     Absent,
     Present(Box<Side>),
-    /// The key existed, but its version was erased and no snapshot shows it.
+    /// The key existed, but its version was erased or its data replaced, and no snapshot shows it.
     Erased,
 }
 
@@ -39,10 +39,30 @@ impl Sides<'_> {
 
     /// Returns the state of a key at the history time `time_ms`.
     pub(super) fn version_at(&self, name: &[u8], time_ms: u64) -> Result<Source, CoreError> {
+        let Some((then, stored)) = self.period_at(name, time_ms)? else { return Ok(Source::Absent) };
+        let is_best = |row: &KeyRow| row.has_same_data(&then) && !self.restore.has_former_key(row);
+        // A rewrite after that time claims to have kept the data, which is believed only of an admin or a gateway.
+        let is_usable = |row: &KeyRow| {
+            row.etag_generation() == then.etag_generation()
+                && (row.replaced_by_user <= then.replaced_by_user || !row.has_unverified_data)
+        };
+        let found = match stored.filter(is_best) {
+            Some(row) => Some((row, Place::Version)),
+            None => match self.find_data(name, is_best)? {
+                None => self.find_data(name, is_usable)?,
+                best => best,
+            },
+        };
+        let side = |(row, place)| Side { name: Bytes::copy_from_slice(name), row: as_described(row, &then), place };
+        Ok(found.map_or(Source::Erased, |found| Source::Present(Box::new(side(found)))))
+    }
+
+    /// Describes the version whose period contains `time_ms`. Also returns its row, if that has the period.
+    fn period_at(&self, name: &[u8], time_ms: u64) -> Result<Option<(KeyRow, Option<KeyRow>)>, CoreError> {
         let id = self.restore.bucket_id();
-        let present = |row, place| Source::Present(Box::new(Side { name: Bytes::copy_from_slice(name), row, place }));
+        let stored = |row: KeyRow| (described(&row), Some(row).filter(|row| !row.is_hidden()));
         if let Some(current) = key::get(self.view, id, name)?.filter(|row| row.current_from_ms <= time_ms) {
-            return Ok(present(current, Place::Version));
+            return Ok(Some(stored(current)));
         }
         // The records sort by their ends, the latest first.
         let (latest, earliest) = (past::prefix(id, name), past::key(id, name, time_ms));
@@ -50,22 +70,10 @@ impl Sides<'_> {
             self.view.scan(period::TABLE, Bound::Included(&latest), Bound::Excluded(&earliest), Direction::Reverse)?;
         let record = later.next().map(|entry| decode::<PeriodRow>(period::TABLE, entry?.1)).transpose()?;
         let contains = |row: &KeyRow| (row.current_from_ms..row.current_until_ms).contains(&time_ms);
-        let then = match record.map(|record| record.row).filter(contains) {
-            Some(recorded) => recorded,
-            None => match self.find_version(name, contains)? {
-                None => return Ok(Source::Absent),
-                Some(row) if row.is_hidden() => described(&row),
-                Some(row) => return Ok(present(row, Place::Version)),
-            },
-        };
-        // An earlier restore's copy has the same data. A user's rewrite claims to, so a snapshot goes before it.
-        let found = match self.find_version(name, |row| !row.is_hidden() && row.has_same_data(&then))? {
-            Some(row) => Some((row, Place::Version)),
-            None => self.in_snapshot(name, &then)?,
-        };
-        let rewritten = || self.find_version(name, |row| !row.is_hidden() && row.generation == then.generation);
-        let found = if found.is_some() { found } else { rewritten()?.map(|row| (row, Place::Version)) };
-        Ok(found.map_or(Source::Erased, |(row, place)| present(as_described(row, &then), place)))
+        Ok(match record.map(|record| record.row).filter(contains) {
+            Some(recorded) => Some((recorded, None)),
+            None => self.find_version(name, contains)?.map(stored),
+        })
     }
 
     fn find_version(&self, name: &[u8], is_wanted: impl Fn(&KeyRow) -> bool) -> Result<Option<KeyRow>, CoreError> {
@@ -78,27 +86,28 @@ impl Sides<'_> {
         Ok(None)
     }
 
-    /// Finds the data of the version `then` in a snapshot. The result is a user's rewrite only if there is no other.
-    fn in_snapshot(&self, name: &[u8], then: &KeyRow) -> Result<Option<(KeyRow, Place)>, CoreError> {
+    /// Finds a row of the key among its versions, which include an earlier restore's copies, or else in a snapshot.
+    fn find_data(
+        &self,
+        name: &[u8],
+        is_wanted: impl Fn(&KeyRow) -> bool,
+    ) -> Result<Option<(KeyRow, Place)>, CoreError> {
+        if let Some(row) = self.find_version(name, |row| !row.is_hidden() && is_wanted(row))? {
+            return Ok(Some((row, Place::Version)));
+        }
         let (view, id) = (self.view, self.restore.bucket_id());
-        let mut rewritten = None;
         for entry in view.scan_prefix(past::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
             let PastRow { row, removed, .. } = decode(past::TABLE, entry?.1)?;
-            let is_wanted = |row: &KeyRow| row.has_same_data(then) || row.generation == then.generation;
-            let Some(row) = row.filter(is_wanted) else { continue };
+            let Some(row) = row.filter(&is_wanted) else { continue };
             let mut sequence = snapshot::first_after(view, id, row.since().saturating_sub(1))?;
             while sequence != 0 && sequence < removed {
                 if Scope::root(id).at(view, sequence)?.is_some_and(|(_, it)| it.shows(name)) {
-                    if row.has_same_data(then) {
-                        return Ok(Some((row, Place::OtherSnapshot(sequence))));
-                    }
-                    rewritten = Some((row, Place::OtherSnapshot(sequence)));
-                    break;
+                    return Ok(Some((row, Place::OtherSnapshot(sequence))));
                 }
                 sequence = snapshot::first_after(view, id, sequence)?;
             }
         }
-        Ok(rewritten)
+        Ok(None)
     }
 
     /// Returns whether a command after `sequence` has changed what clients see of a key in a versioned bucket.

@@ -191,14 +191,28 @@ impl<'a> Walk<'a> {
         self.stack.push(frame);
     }
 
-    /// Leaves the current entry alone if it `is_unconfirmed`, and all below it unless it is still the same directory.
+    /// Leaves the current entry alone if it `is_unconfirmed`. The dry run may not have seen the contents of such a
+    /// directory, so those stay too.
     fn mark(&mut self, is_unconfirmed: bool) {
         let frame = self.frame_mut();
-        let [source, before] = [&frame.pair.source, &frame.pair.before].map(|it| directory(it).map(|it| it.row.directory));
+        let mut sides = frame.pair.source.iter().chain(&frame.pair.before);
         frame.is_unconfirmed = is_unconfirmed;
-        if is_unconfirmed && (source != before || frame.origin.is_some()) {
+        if is_unconfirmed && (sides.any(|side| side.row.is_subdirectory()) || frame.origin.is_some()) {
             frame.obstacle.get_or_insert_with(|| confirmed::CHANGED.to_owned());
         }
+    }
+
+    /// Returns whether the directories above the last change already are as it will find them.
+    pub fn is_settled(&self, change: &Change) -> bool {
+        let is_settled = |Frame { pair, origin, .. }: &Frame| match (directory(&pair.source), directory(&pair.before)) {
+            (Some(source), Some(before)) => {
+                origin.is_none() && !self.sides.restore.changes_row(&before.row, &source.row)
+            }
+            (source, _) => source.is_none(),
+        };
+        self.stack[0].parent.missing == 0
+            && (self.frame().origin.is_none() || matches!(change.kind, Kind::Move { .. }))
+            && self.stack[..self.stack.len() - 1].iter().all(is_settled)
     }
 
     fn obstacle(&self, Pair { source, before, is_erased, .. }: &Pair, path: &[u8]) -> Option<String> {
@@ -349,8 +363,13 @@ impl<'a> Walk<'a> {
         let delete = |before: &Side| Kind::Delete { before: before.row.clone() };
         let put = |source: &Side, before: Option<&Side>| {
             let source = Side { row: restore.with_owner(self.index, source.row.clone()), ..source.clone() };
+            // A snapshot has the data from before a wrong default gave it a key that its readers may lack.
+            let is_kept = |before: &KeyRow| {
+                before.has_same_data(&source.row)
+                    && (!restore.has_former_key(before) || restore.has_former_key(&source.row))
+            };
             match before.map(|before| &before.row) {
-                Some(before) if before.is_directory() || before.has_same_data(&source.row) => {
+                Some(before) if before.is_directory() || is_kept(before) => {
                     restore.needs_update(before, &source.row).then(|| Kind::Update { source, before: before.clone() })
                 }
                 before => Some(Kind::Put { source, before: before.cloned() }),

@@ -439,6 +439,7 @@ pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
         since: 0,
         rewritten: 0,
         replaced_by_user: 0,
+        has_unverified_data: false,
         current_from_ms: 0,
         current_until_ms: 0,
         implicit: false,

@@ -24,10 +24,11 @@ const ERAS_MAX: usize = 64;
 /// The end and the key of each record that a command has added.
 pub(crate) type Recorded = BTreeMap<BucketId, BTreeSet<(u64, Bytes)>>;
 
-/// Returns the identity and the metadata of a version, which stay the same during a period. Its lock, and how its data
-/// is stored, are not part of that.
+/// Returns the identity and the metadata of a version, which stay the same during a period. How its data is stored is
+/// not part of that.
 pub(crate) fn described(row: &KeyRow) -> KeyRow {
-    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, .. } = row.meta.clone().unwrap_or_default();
+    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, .. } =
+        row.meta.clone().unwrap_or_default();
     headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
         generation: row.generation,
@@ -35,7 +36,7 @@ pub(crate) fn described(row: &KeyRow) -> KeyRow {
         restored_from: row.restored_from,
         replaced_by_user: row.replaced_by_user,
         content_type: row.content_type,
-        meta: MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, ..MetaRow::default() }.unless_empty(),
+        meta: MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, lock, ..MetaRow::default() }.unless_empty(),
         owner: row.owner.clone(),
         acl: row.acl.clone(),
         attributes: row.attributes.clone(),
@@ -46,11 +47,11 @@ pub(crate) fn described(row: &KeyRow) -> KeyRow {
 /// Returns the version `stored` with the metadata that it had in the period `recorded`.
 pub(crate) fn as_described(stored: KeyRow, recorded: &KeyRow) -> KeyRow {
     let KeyRow { content_type, meta, owner, acl, attributes, .. } = recorded.clone();
-    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, .. } = meta.unwrap_or_default();
+    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, .. } = meta.unwrap_or_default();
     let own = stored.meta.clone().unwrap_or_default();
     headers.extend(own.headers.iter().filter(|header| header.name == STORAGE_CLASS_HEADER).cloned());
     headers.sort();
-    let meta = MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, ..own }.unless_empty();
+    let meta = MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, lock, ..own }.unless_empty();
     KeyRow { content_type, meta, owner, acl, attributes, ..stored }
 }
 
@@ -95,7 +96,9 @@ impl Tx<'_> {
     /// Begins the history of a bucket that has versions, unless it has begun.
     pub fn begin_history(&mut self, bucket: &BucketRow) -> Result<(), CoreError> {
         if records_periods(self.stamp.layout) && lacks_history(self.view, bucket)? {
-            let history = HistoryRow { complete_from_ms: self.history_ms()?, ..HistoryRow::default() };
+            let old = crate::tables::bucket::by_id(self.view, BucketId(bucket.id))?;
+            let is_upgraded = old.is_some_and(|old| old.versioning() != Versioning::Off);
+            let history = HistoryRow { complete_from_ms: self.history_ms()?, is_upgraded, ..HistoryRow::default() };
             self.batch.put(period::ENDS, period::history_key(BucketId(bucket.id)), encode(&history));
         }
         Ok(())
@@ -187,7 +190,12 @@ impl Tx<'_> {
                 for (until_ms, name) in oldest.into_iter().take(surplus) {
                     self.batch.delete(period::TABLE, past::key(bucket, &name, until_ms));
                     self.batch.delete(period::ENDS, period::end_key(bucket, until_ms, &name));
-                    history = HistoryRow { complete_from_ms: until_ms, records: history.records - 1, is_trimmed: true };
+                    history = HistoryRow {
+                        complete_from_ms: until_ms,
+                        records: history.records - 1,
+                        is_trimmed: true,
+                        ..history
+                    };
                 }
             }
             self.batch.put(period::ENDS, period::history_key(bucket), encode(&history));
@@ -210,23 +218,32 @@ pub(crate) fn lacks_history(view: &dyn Read, bucket: &BucketRow) -> Result<bool,
     Ok(bucket.versioning() != Versioning::Off && period::history(view, BucketId(bucket.id))?.is_none())
 }
 
-/// Returns the history time of `time_ms`, or the reason why a versioned bucket's history does not cover it.
-pub(crate) fn covered(view: &dyn Read, bucket: BucketId, time_ms: u64) -> Result<Result<u64, String>, CoreError> {
+/// Why a versioned bucket's history does not cover a time.
+pub(crate) struct Gap {
+    pub reason: String,
+    /// Whether the bucket is known to have had no versioning at that time.
+    pub is_unversioned: bool,
+}
+
+/// Returns the history time of `time_ms`, if a versioned bucket's history covers it.
+pub(crate) fn covered(view: &dyn Read, bucket: BucketId, time_ms: u64) -> Result<Result<u64, Gap>, CoreError> {
+    let gap = |reason: &str| Ok(Err(Gap { reason: reason.to_owned(), is_unversioned: false }));
     let Some(history) = period::history(view, bucket)? else {
-        return Ok(Err("its history of versions begins when the upgrade is finalized".to_owned()));
+        return gap("its history of versions begins when the upgrade is finalized");
     };
-    let Some(era) = period::eras(view)?.into_iter().rfind(|era| era.from_ms <= time_ms).filter(|era| !era.is_lost)
-    else {
-        return Ok(Err("the changes of that time were lost when the OM went back to an older state".to_owned()));
+    let era = period::eras(view)?.into_iter().rfind(|era| era.from_ms <= time_ms);
+    let Some(era) = era.filter(|era| !era.is_lost) else {
+        return gap("the changes of that time were lost when the OM went back to an older state");
     };
     let start = ozone_common::time::Utc::from_ms(history.complete_from_ms.saturating_sub(era.offset_ms));
-    Ok(match time_ms + era.offset_ms {
-        history_ms if history_ms >= history.complete_from_ms => Ok(history_ms),
+    match time_ms + era.offset_ms {
+        history_ms if history_ms >= history.complete_from_ms => Ok(Ok(history_ms)),
         _ if history.is_trimmed => {
-            Err(format!("too many versions were erased since, so its history begins at {start}"))
+            gap(&format!("too many versions were erased since, so its history begins at {start}"))
         }
-        _ => Err(format!("its history of versions begins at {start}")),
-    })
+        _ if history.is_upgraded => gap(&format!("its history of versions begins with the upgrade, at {start}")),
+        _ => Ok(Err(Gap { reason: format!("its history of versions begins at {start}"), is_unversioned: true })),
+    }
 }
 
 /// Returns how a versioned bucket's records differ from their index and their count.

@@ -161,13 +161,13 @@ declare! { |r|
 
     // A restore checks each of its changes as the requests that have the same effect.
     StartRestore = "START_RESTORE", Change, User, restored(r), (r.paths.len(), PATHS_MAX, "paths") => {
-        s3: needs::restore(r)?,
-        native: access::root(&r.bucket, Right::List, Stat),
+        s3: (r.undo == 0).then(|| needs::restore(r)).transpose()?,
+        native: access::restore(r),
     }
     PlanRestore = "PLAN_RESTORE", SelfCheckedRead, User, r.restore.as_ref().map_or(Cluster, restored),
         (r.restore.as_ref().map_or(0, |it| it.paths.len()), PATHS_MAX, "paths") => {
-        s3: r.restore.as_ref().map(needs::restore).transpose()?,
-        native: r.restore.as_ref().map_or(Ok(Vec::new()), |it| access::root(&it.bucket, Right::List, Stat)),
+        s3: r.restore.as_ref().filter(|it| it.undo == 0).map(needs::restore).transpose()?,
+        native: r.restore.as_ref().map_or(Ok(Vec::new()), access::restore),
     }
     // The handlers admit the restore's user and the bucket's owner.
     GetRestore = "GET_RESTORE", Read, User, bucket(&r.bucket), NO_LIST => {

@@ -49,6 +49,7 @@ pub(super) fn requested(op: &Op) -> Option<String> {
         }
         Op::BindRanger(om::BindRanger { binding: Some(binding), .. }) => format!("bind to {}", binding.service),
         Op::BindRanger(_) => "unbind".to_owned(),
+        Op::StartRestore(request) => format!("undo restore {}", request.undo),
         _ => return None,
     })
 }
