@@ -85,7 +85,7 @@ impl<L: Log> Shared<L> {
     pub(super) async fn list_directory_groups(&self, request: om::ListIdentities) -> Result<om::IdentityList, Error> {
         let (limit, is_named) = (self.lookup_page_limit(request.limit) as usize, !request.prefix.is_empty());
         let (names, truncated) = match self.accounts.directory() {
-            Some(_) => self.read_blocking(move |view| Ok(directory::list_groups(view, &request, limit)?)).await?,
+            Some(_) => self.read_blocking(move |view| directory::list_groups(view, &request, limit)).await?,
             None => Default::default(),
         };
         let groups = self.accounts.groups_named(&names.iter().cloned().collect()).await?;
