@@ -21,7 +21,7 @@ use crate::migrate;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
-use crate::tables::shared::{self, OwnerRow, SharedRow};
+use crate::tables::shared::{OwnerRow, SharedRow};
 use crate::tables::snapshot::{self, MoveRow, Scope, ScopeRow};
 use crate::tables::{self, decode, split_u64};
 
@@ -48,7 +48,8 @@ pub(in crate::core) fn of_row(
     sequence: u64,
     row: &KeyRow,
 ) -> ozone_kvstore::Result<u64> {
-    let shared = first_block(view, bucket, row)?.map(|block| shared::get(view, bucket, block)).transpose()?;
+    let shared =
+        first_block(view, bucket, row)?.map(|block| crate::tables::shared::get(view, bucket, block)).transpose()?;
     let mut uncharged = shared.iter().flat_map(SharedRow::uncharged);
     let own = uncharged.find(|(owner, _)| (owner.generation, owner.snapshot) == (row.generation, sequence));
     Ok(row.replicated_bytes() - own.map_or(0, |(_, bytes)| bytes))
