@@ -15,7 +15,7 @@ use ozone_common::id::DatanodeId;
 use ozone_rpc::data::Usage;
 use tokio::time::Instant;
 
-/// A datanode may take this many times as long as the others indefinitely.
+/// A datanode may take this many times as long as the others indefinitely, unless they have long been idle.
 const TOLERATED_FACTOR: f64 = 3.0;
 /// Any datanode may fall behind by the time that the others need for this many bytes.
 const TOLERATED_BYTES: f64 = (8 << 20) as f64;
@@ -106,9 +106,13 @@ impl Health {
         }
         for (node, (seconds, bytes)) in changes.into_iter().filter(|(_, (seconds, _))| *seconds > 0.0) {
             let cost = self.cost_of_others(node);
+            // The rates of the others may stem from a load that has ended. Alone, a datanode must keep up with those.
+            let is_alone =
+                self.estimates.iter().all(|(other, it)| *other == node || it.usage.active_at + RECENT <= now);
+            let factor = if is_alone { 1.0 } else { TOLERATED_FACTOR };
             let Some(estimate) = self.estimates.get_mut(&node) else { continue };
             (estimate.delay, estimate.tolerance) = cost.map_or((0.0, 0.0), |cost| {
-                ((estimate.delay + seconds - TOLERATED_FACTOR * cost * bytes).max(0.0), cost * TOLERATED_BYTES)
+                ((estimate.delay + seconds - factor * cost * bytes).max(0.0), cost * TOLERATED_BYTES)
             });
         }
     }
@@ -183,6 +187,14 @@ mod tests {
         for (case, rate) in cases {
             assert_eq!(first_slow(12, rate), None, "{case}");
         }
+    }
+
+    #[test]
+    fn a_load_that_has_ended_does_not_excuse_the_last_datanode() {
+        let last_at =
+            |rate| first_slow(6, |node, second| if node == 1 { Some(rate) } else { (second < 60).then_some(0.1) });
+        assert!(matches!(last_at(0.035), Some((1, 70..=240))), "{:?}", last_at(0.035));
+        assert_eq!(last_at(0.1), None);
     }
 
     #[test]
