@@ -63,6 +63,9 @@ class FlatBucket:
         print(f"  {self.name}: " + ", ".join(("+" if entry else "-") + path for path, entry in changes.items()))
         self.state = {path: entry for path, entry in (self.state | changes).items() if entry}
 
+    def set_attributes(self, path, **attributes):
+        self.update({path: replace(self.state[path], **attributes)})
+
     def pick(self, accepts=lambda entry: True):
         paths = sorted(path for path, entry in self.state.items() if accepts(entry))
         return self.random.choice(paths) if paths else None
@@ -160,7 +163,7 @@ class FlatBucket:
             return False
         entries = (f"user:{self.random.choice(READERS)}:r[ACCESS]",)
         self.owner.call("ChangeAcl", object=self.acl_object(path), mode="ACL_MODE_SET", entries=entries)
-        self.update({path: replace(self.state[path], native_acl=entries)})
+        self.set_attributes(path, native_acl=entries)
 
     def acl_object(self, path):
         return {"volume": VOLUME, "bucket": self.name, "key": path.encode()}

@@ -1,6 +1,6 @@
 """What a bucket shows, and what a restore must make of it. A *state* maps each path to its `Entry`."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 
@@ -21,6 +21,8 @@ class Entry:
     mode: int = 0
     posix_acl: tuple = ()
     xattrs: tuple = ()
+    # Whether the directory exists only as the parent of a key, so that S3 does not list it.
+    is_implicit: bool = False
 
     @property
     def is_directory(self):
@@ -65,10 +67,35 @@ def subtree(state, root):
     return {path: entry for path, entry in state.items() if f"{path}/".startswith(f"{root}/")}
 
 
+def is_empty(state, directory):
+    return not any(path.startswith(f"{directory}/") for path in state)
+
+
+def made_explicit(state, paths):
+    return state | {path: replace(state[path], is_implicit=False) for path in paths if path in state}
+
+
+def with_emptied_kept(state):
+    """An implicit directory cannot be empty. If a filesystem client or a restore empties one, it becomes explicit."""
+    return made_explicit(state, [path for path, entry in state.items() if entry.is_implicit and is_empty(state, path)])
+
+
+def with_parents_kept(state, target, wanted):
+    """Returns `state` once the `target` has made way for a `wanted` entry of the other type, if it must."""
+    if target not in state.keys() & wanted.keys() or state[target].is_directory == wanted[target].is_directory:
+        return state
+    removed = subtree(state, target)
+    return state | with_emptied_kept({path: entry for path, entry in state.items() if path not in removed})
+
+
 def restored(current, source, selection, has_directories):
     """Returns the state after a restore, and the paths that it must report as skipped."""
     wanted = selection.part(source, selection.path)
     wanted = {selection.target + path.removeprefix(selection.path): entry for path, entry in wanted.items()}
+    if selection.keeps_new:
+        wanted = made_explicit(wanted, [path for path, entry in current.items() if not entry.is_implicit])
+    else:
+        current = with_parents_kept(current, selection.target, wanted)
     removed = {} if selection.keeps_new else selection.part(current, selection.target)
     kept = {path: entry for path, entry in current.items() if path not in removed}
     # A file and a directory cannot have the same name, so the one that is kept wins.
@@ -76,6 +103,18 @@ def restored(current, source, selection, has_directories):
     wanted = {path: entry for path, entry in wanted.items() if not skipped & {path, *ancestors(path)}}
     parents = ancestors(selection.target) if has_directories and wanted else []
     return {path: source[path] for path in parents if path not in kept} | kept | wanted, skipped
+
+
+def undone(current, before, target):
+    """Returns the state after the undo of a restore of `target`, which has changed `before` to `current`."""
+    current = with_parents_kept(current, target, before)
+    # The directories above the target are not part of it, but an implicit one vanishes with its last entry.
+    parents = [path for path in ancestors(target) if path in current and current[path].is_directory]
+    state = before | {path: current[path] for path in parents}
+    for path in reversed(parents):
+        if path not in before and state[path].is_implicit and is_empty(state, path):
+            del state[path]
+    return state
 
 
 def differences(found, expected):

@@ -19,7 +19,7 @@ from harness import SEED
 from harness.files import find
 from harness.wait import wait_for
 from suites.snapshots.buckets import READERS, FlatBucket, VersionedBucket
-from suites.snapshots.model import Selection, ancestors, restored
+from suites.snapshots.model import Selection, restored, undone
 from suites.snapshots.testbed import OWNER, UNDO_PREFIX, Site
 from suites.snapshots.tree import TreeBucket
 
@@ -95,9 +95,7 @@ class Journey:
         bucket.check()
         if is_undone and bucket.state != before:
             self.undo(bucket, report, Selection(selection.target, selection.kind))
-            # The directories above the target are not part of it.
-            parents = [path for path in ancestors(selection.target) if bucket.HAS_DIRECTORIES and path in bucket.state]
-            bucket.state = {path: bucket.state[path] for path in parents} | before
+            bucket.state = undone(bucket.state, before, selection.target)
             bucket.check()
 
     def undo(self, bucket, report, target):
@@ -105,8 +103,8 @@ class Journey:
         by_name = ["restore", *target.arguments(bucket.address), f"--from={report['undoSnapshot']}"]
         command = self.random.choice([by_name, ["restores", "undo", bucket.address, str(report["id"])]])
         print(f"undo with {command}")
-        undone = self.owner.json("sh", "snapshot", *command)
-        assert (undone["state"], undone["skipped"]) == ("DONE", []), undone
+        result = self.owner.json("sh", "snapshot", *command)
+        assert (result["state"], result["skipped"]) == ("DONE", []), result
 
     def restore_with_kill(self, arguments, victim):
         """Kills at a random write to the Raft log. The first kill of each kind directly follows the restore's start."""

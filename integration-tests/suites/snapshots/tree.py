@@ -6,10 +6,12 @@ from dataclasses import replace
 from hdfs_native import AclEntry, WriteOptions
 
 from suites.snapshots.buckets import NAMES, READERS, SIZES, FlatBucket
-from suites.snapshots.model import Entry, Selection, ancestors, subtree
+from suites.snapshots.model import Entry, Selection, ancestors, made_explicit, subtree, with_emptied_kept
 from suites.snapshots.testbed import OWNER
 
 TRASH = f".Trash/{OWNER}/Current"
+# The mode that an object shows if it has none. No change of the model chooses this one.
+NO_MODE = 0o644
 DEFAULT_TYPE = "binary/octet-stream"
 
 
@@ -26,6 +28,13 @@ class TreeBucket(FlatBucket):
 
     def full(self, path):
         return f"{self.address}/{path}"
+
+    def update(self, changes):
+        super().update(changes)
+        self.state = with_emptied_kept(self.state)
+
+    def set_attributes(self, path, **attributes):
+        super().set_attributes(path, is_implicit=False, **attributes)
 
     def pick(self, accepts=lambda entry: True):
         """Spares the trash's own directories. Nothing can be moved into a trash that another user owns."""
@@ -49,14 +58,15 @@ class TreeBucket(FlatBucket):
     def put(self):
         if (key := self.own_key()) and self.random.random() < 0.3:
             old = self.state[key]
-            entry = replace(self.write(key), group=old.group, mode=old.mode, posix_acl=old.posix_acl)
+            group = self.group_for(key) if old.mode == NO_MODE else old.group
+            entry = replace(self.write(key), group=group, mode=old.mode, posix_acl=old.posix_acl)
             return self.update({key: entry})
         key = path = self.new_path()
         group, changes = self.group_for(path), {}
         if self.random.random() < 0.3:
             # The missing parent is created.
-            key, changes = f"{path}/a", {path: Entry(None, OWNER, group=group, mode=0o755)}
-        return self.update(changes | {key: replace(self.write(key), group=group, mode=0o644)})
+            key, changes = f"{path}/a", {path: Entry(None, OWNER, group=group, mode=0o755, is_implicit=True)}
+        return self.update(changes | {key: replace(self.write(key), group=group, mode=NO_MODE)})
 
     def create(self, path=None):
         path = path or self.random.choice([self.new_path(), self.new_path(), self.own_key() or self.new_path()])
@@ -70,6 +80,7 @@ class TreeBucket(FlatBucket):
         path = path or self.new_path()
         self.site.hdfs.mkdirs(self.full(path), mode)
         self.update({path: Entry(None, OWNER, group=self.group_for(path), mode=mode)})
+        self.state = made_explicit(self.state, ancestors(path))
 
     def append(self):
         if not (path := self.own_key()):
@@ -123,7 +134,7 @@ class TreeBucket(FlatBucket):
         if not (path := self.own_path()):
             return False
         self.site.hdfs.set_permission(self.full(path), mode := 0o700 | self.random.randrange(0o100))
-        self.update({path: replace(self.state[path], mode=mode)})
+        self.set_attributes(path, mode=mode)
 
     def chown(self):
         if not (path := self.pick(lambda entry: not entry.s3_readers and not entry.native_acl)):
@@ -132,7 +143,7 @@ class TreeBucket(FlatBucket):
         mode = 0o777 if self.state[path].is_directory else 0o600
         self.site.admin.webhdfs("PUT", self.full(path), "SETOWNER", owner=user, group=group)
         self.site.admin.webhdfs("PUT", self.full(path), "SETPERMISSION", permission=f"{mode:o}")
-        self.update({path: replace(self.state[path], owner=user, group=group, mode=mode)})
+        self.set_attributes(path, owner=user, group=group, mode=mode)
 
     def setfacl(self):
         if not (path := self.own_path()):
@@ -140,7 +151,7 @@ class TreeBucket(FlatBucket):
         reader = self.random.choice(READERS)
         entries = [("user", "rwx", None), ("user", "r-x", reader), ("group", "r--", None), ("other", "---", None)]
         self.site.hdfs.set_acl(self.full(path), [AclEntry(kind, "access", bits, name) for kind, bits, name in entries])
-        self.update({path: replace(self.state[path], mode=0o750, posix_acl=(f"user:{reader}:r-x", "group::r--"))})
+        self.set_attributes(path, mode=0o750, posix_acl=(f"user:{reader}:r-x", "group::r--"))
 
     def setfattr(self):
         if not (path := self.own_path()):
@@ -149,7 +160,7 @@ class TreeBucket(FlatBucket):
         xattrs = dict(self.state[path].xattrs)
         query = {"xattr.name": name, "xattr.value": value, "flag": "REPLACE" if name in xattrs else "CREATE"}
         self.owner.webhdfs("PUT", self.full(path), "SETXATTR", **query)
-        self.update({path: replace(self.state[path], xattrs=tuple(sorted((xattrs | {name: value}).items())))})
+        self.set_attributes(path, xattrs=tuple(sorted((xattrs | {name: value}).items())))
 
     def choose(self, source, scope):
         # A restore of a path does not replace a file above it.
@@ -178,7 +189,9 @@ class TreeBucket(FlatBucket):
 
     def read(self, site):
         with ThreadPoolExecutor(4) as pool:
-            return dict(pool.map(lambda it: (it[0], self.read_entry(site, *it)), self.list_tree(site)))
+            state = dict(pool.map(lambda it: (it[0], self.read_entry(site, *it)), self.list_tree(site)))
+        listed = {entry["Key"].removesuffix("/") for entry in self.list_keys(site)}
+        return {path: replace(entry, is_implicit=path not in listed) for path, entry in state.items()}
 
     def delete_all(self):
         for path in [path for path in self.state if "/" not in path]:
