@@ -69,6 +69,8 @@ pub(crate) struct Tx<'a> {
     limits: BTreeMap<BucketId, BucketQuota>,
     /// Whether the command is rejected if it exceeds a quota.
     pub(super) enforces_quotas: bool,
+    /// By how much it may exceed one.
+    pub(super) margin: Margin,
     /// False if a commit only announces its length, without blocks or encryption. Its effects are discarded.
     pub(super) has_data: bool,
     buckets: BTreeMap<BucketId, BucketState>,
@@ -92,6 +94,8 @@ pub(crate) struct Tx<'a> {
     pub(super) erased: Vec<Erased>,
     /// The records of periods that this command has added.
     pub(super) periods: Recorded,
+    /// The time of this command in the history of versions, once it is needed.
+    pub(super) history_ms: Option<u64>,
     /// The row keys of the revocations of tokens and users that this command has made.
     pub(super) revoked: BTreeSet<Vec<u8>>,
     /// The items whose entries in the expiry index this command updates.
@@ -170,6 +174,8 @@ pub(crate) enum EmptyDirectoryPolicy {
     Remove,
     /// Keep the directory and make it explicit, because filesystem clients could see it.
     Keep,
+    /// `Keep` for this number of the outermost directories, and `Remove` for those below them.
+    KeepOuter(usize),
 }
 
 /// LIMIT: maximum number of blocks that one background command frees, and maximum bytes of rows that it writes. The
@@ -187,6 +193,7 @@ impl<'a> Tx<'a> {
             view,
             stamp,
             expiry_ms: stamp.now_ms,
+            margin: Margin::of(&caller),
             caller,
             writer: Writer::default(),
             batch: Batch::new(),
@@ -213,6 +220,7 @@ impl<'a> Tx<'a> {
             shared_path: None,
             erased: Vec::new(),
             periods: Recorded::new(),
+            history_ms: None,
             revoked: BTreeSet::new(),
             expiry_updates: Updates::new(),
             ledgers: BTreeMap::new(),
@@ -549,6 +557,7 @@ impl<'a> Tx<'a> {
                 return Ok(());
             }
             if policy == EmptyDirectoryPolicy::Keep
+                || matches!(policy, EmptyDirectoryPolicy::KeepOuter(count) if depth < count)
                 || self.has_chosen_settings(bucket, &ancestors[..depth], &directory.row)?
             {
                 return self.make_explicit(bucket, &directory.name, &directory.row);
@@ -572,7 +581,7 @@ impl<'a> Tx<'a> {
         self.update_volume_usage()?;
         for (id, row) in &self.usage {
             if self.enforces_quotas {
-                quota::check_directory(self.view, *id, &row.before, &row.after, Margin::of(&self.caller))?;
+                quota::check_directory(self.view, *id, &row.before, &row.after, self.margin)?;
             }
             row.write(&mut self.batch, id.0, &Node::Directory(id.1), self.deleted_usage.contains(id));
         }
@@ -616,9 +625,9 @@ impl Tx<'_> {
             let after =
                 if self.deleted_usage.contains(&(*bucket, DirectoryId::ROOT)) { &UsageRow::default() } else { after };
             let volume_usage = match self.limits.get(bucket).filter(|_| self.enforces_quotas) {
-                Some(limits) => limits
-                    .check(self.view, before, after, Margin::of(&self.caller))?
-                    .map(|(volume, row)| (volume.to_owned(), row)),
+                Some(limits) => {
+                    limits.check(self.view, before, after, self.margin)?.map(|(volume, row)| (volume.to_owned(), row))
+                }
                 // A quota must not block background work, so only update the counter.
                 None => match BucketQuota::load(self.view, *bucket)? {
                     Some(limits) => limits

@@ -45,16 +45,26 @@ pub(crate) struct BucketQuota {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Margin {
     bytes: u64,
+    /// Further bytes, as a multiple of the quota.
+    quotas: u64,
     names: u64,
 }
 
 impl Margin {
     /// LIMIT: five replicated metadata files of the largest size.
-    const TABLE_CLEANUP: Self = Self { bytes: 256 << 20, names: 100 };
+    const TABLE_CLEANUP: Self = Self { bytes: 256 << 20, quotas: 0, names: 100 };
 
     /// LIMIT: the copies of inline values by which a restore to their own paths may exceed a quota. The originals are
     /// freed only with the snapshot, which the user cannot give up before she has restored them.
-    pub const RESTORE: Self = Self { bytes: 256 << 20, names: 0 };
+    pub const RESTORE: Self = Self { bytes: 256 << 20, quotas: 0, names: 0 };
+
+    /// LIMIT: the ciphertext of data whose plaintext a snapshot retains. It has room for a full bucket and its restore.
+    /// Without a bound, a user could fill the cluster by restoring the same plaintext again and again.
+    pub const ENCRYPTION: Self = Self { bytes: 256 << 20, quotas: 3, names: 0 };
+
+    const fn bytes_over(self, quota: u64) -> u64 {
+        self.bytes.saturating_add(quota.saturating_mul(self.quotas))
+    }
 
     pub fn of(caller: &Caller) -> Self {
         if caller.cleans_table { Self::TABLE_CLEANUP } else { Self::default() }
@@ -153,7 +163,10 @@ impl BucketQuota {
         margin: Margin,
     ) -> Result<Option<(&str, VolumeUsageRow)>, CoreError> {
         let (old_bytes, new_bytes) = (self.used_bytes(before), self.used_bytes(after));
-        if self.bytes != 0 && new_bytes > old_bytes && new_bytes > self.bytes.saturating_add(margin.bytes) {
+        if self.bytes != 0
+            && new_bytes > old_bytes
+            && new_bytes > self.bytes.saturating_add(margin.bytes_over(self.bytes))
+        {
             return Err(quota_exceeded(format!(
                 "the bucket would use {new_bytes} bytes after replication, which exceeds its quota of {}",
                 self.bytes
@@ -171,7 +184,7 @@ impl BucketQuota {
         }
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
         let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
-        if new_bytes > old_bytes && used > volume.quota.saturating_add(margin.bytes) {
+        if new_bytes > old_bytes && used > volume.quota.saturating_add(margin.bytes_over(volume.quota)) {
             let text = format!(
                 "volume `{}` would use {used} bytes after replication, which exceeds its quota of {}",
                 self.volume, volume.quota
@@ -192,9 +205,10 @@ pub(crate) fn check_directory(
 ) -> Result<(), CoreError> {
     let names = |row: &UsageRow| row.keys + row.directories + 1;
     let (old_bytes, new_bytes) = (before.charged_bytes(), after.charged_bytes());
+    let more_bytes = margin.bytes_over(after.quota_bytes);
     for (code, unit, quota, margin, old, new) in [
         (ErrorCode::NameQuotaExceeded, "names", after.quota_names, margin.names, names(before), names(after)),
-        (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, margin.bytes, old_bytes, new_bytes),
+        (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, more_bytes, old_bytes, new_bytes),
     ] {
         if quota != 0 && new > old && new > quota.saturating_add(margin) {
             let path = directory_path(view, bucket, directory, u64::MAX)?.unwrap_or_default();

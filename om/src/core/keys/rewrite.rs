@@ -18,6 +18,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::condition::key_not_found;
 use super::in_place;
 use crate::core::CoreError;
+use crate::core::buckets::quota::Margin;
 use crate::core::command::{RewriteKey, RewriteWork};
 use crate::core::directories::path::{Entry, find_object};
 use crate::core::grants::claim::claim;
@@ -97,6 +98,11 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
     // Opening the bucket by its address makes the command subject to the quotas.
     let address = bucket_address(view, id)?;
     tx.bucket(&address.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {id}")))?)?;
+    if encrypts {
+        // Ciphertext is a little longer, but takes new space only if the plaintext stays too.
+        tx.enforces_quotas = object.is_shown(view, &bucket)? || object.is_shared(view, &bucket)?;
+        tx.margin = Margin::ENCRYPTION;
+    }
     let length = match &encryption {
         Some(encryption) => encryption.segments.iter().map(|segment| stored_length(segment.length)).sum(),
         None => old.length,

@@ -141,7 +141,7 @@ impl Object {
     }
 
     /// Returns whether a snapshot refers to the object's data, wherever that is stored.
-    fn is_shown(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+    pub fn is_shown(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
         if bucket.last_snapshot < self.row.generation {
             return Ok(false);
         }
