@@ -29,7 +29,7 @@ pub(crate) mod queue;
 pub(crate) mod scan;
 #[cfg(test)]
 mod storage_test;
-pub(super) mod task;
+pub(crate) mod task;
 #[cfg(test)]
 mod test_support;
 #[cfg(test)]

@@ -106,6 +106,9 @@ changes! {
     WithheldFields "WITHHELD_FIELDS" Lose
         "`ozone` and the console show and copy tags and locks only as far as policies allow."
         "Allow `s3:GetObjectTagging`, `s3:GetObjectRetention` and `s3:GetObjectLegalHold` to those who need them.";
+    UploadAcls "UPLOAD_ACLS" Lose
+        "A bucket policy's `s3:PutObject` no longer covers an upload's tags, or an ACL that names other users."
+        "Allow `s3:PutObjectAcl` and `s3:PutObjectTagging` to the writers who need them.";
     ClosedDirectories "CLOSED_DIRECTORIES" Lose
         "A listing without a delimiter fails at a directory that its user may not list. It used to omit the contents."
         "Give programs that list the whole bucket, such as `aws s3 sync`, access to all of it or a narrower prefix.";
@@ -115,6 +118,9 @@ changes! {
     PublicKms "PUBLIC_KMS" Lose
         "Anonymous requests and websites no longer read or write objects with SSE-KMS."
         "Copy such objects with `--sse AES256` if they must stay public, and change the default encryption.";
+    KmsDefaults "KMS_DEFAULTS" Lose
+        "Older objects get the KMS key of their bucket's default once that is set again, and readers then need it."
+        "Let all readers use the key. After finalizing, set the default again as a user who may use it.";
     ServiceDenies "SERVICE_DENIES" Lose
         "A `Deny` applies to SSE-KMS keys and to STS, also through `*` and `NotAction`."
         "Narrow the statements that are not meant to cover these actions.";

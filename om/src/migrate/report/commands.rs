@@ -48,6 +48,9 @@ pub(super) fn set_again(bucket: &Bucket, kind: SettingKind) -> Vec<String> {
         SettingKind::Lifecycle => ("lifecycle-configuration", "lifecycle-configuration", " --query '{Rules: Rules}'"),
         SettingKind::Notification => ("notification-configuration", "notification-configuration", ""),
         SettingKind::Logging => ("logging", "bucket-logging-status", ""),
+        SettingKind::Encryption => {
+            ("encryption", "server-side-encryption-configuration", " --query ServerSideEncryptionConfiguration")
+        }
         _ => ("replication", "replication-configuration", " --query ReplicationConfiguration"),
     };
     let request = format!("bucket-{name} --bucket {}", quote(&bucket.name));

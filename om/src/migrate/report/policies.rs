@@ -130,6 +130,11 @@ impl PolicyText {
         statements.any(|it| actions.into_iter().any(|action| may_refuse_only(it, ("s3:getobject", action))))
     }
 
+    /// Returns whether the policy may allow an upload, but not the `further` action on its object.
+    pub fn may_allow_only_upload(&self, further: &str) -> bool {
+        self.statements.iter().any(|it| it["Effect"] == "Allow" && may_refuse_only(it, ("s3:putobject", further)))
+    }
+
     /// Returns whether the policy may refuse more in the snapshots or the trash of `bucket` than it did.
     pub fn may_restrict_past(&self, bucket: &Bucket, is_accepted: bool) -> bool {
         let mut statements = self.statements.iter().filter(|statement| may_cover(statement, &bucket.name));

@@ -1,11 +1,11 @@
-//! The reads that now fail or leave out a part, where they used to omit or reveal something silently.
+//! The reads and uploads that now fail or leave out a part, where they used to omit or reveal something silently.
 
 use ozone_iam::TrashPath;
 
 use super::bucket::Bucket;
 use super::change::Change;
 use super::policies::{self, PolicyText};
-use super::{Cluster, Findings, scan};
+use super::{Cluster, Findings, commands, scan};
 use crate::core::CoreError;
 use crate::core::directories::path::path_of;
 use crate::core::directories::tree::find_file_or_directory;
@@ -22,6 +22,15 @@ pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findin
         policies::report_matching(cluster, bucket, (Change::TrashPolicies, "readers of its trash"), restricts, found);
     }
 
+    let lacks = |action| bucket.policy.as_ref().is_some_and(|policy| policy.may_allow_only_upload(action));
+    let report_uploads = |found: &mut Findings, detail: &str| {
+        found.add(Change::UploadAcls, bucket, detail, commands::show_bucket_policy(bucket));
+    };
+    if bucket.has_s3_acls && lacks("s3:putobjectacl") {
+        report_uploads(found, "its policy allows uploads without `s3:PutObjectAcl`");
+    }
+    let mut seeks_tags = lacks("s3:putobjecttagging");
+
     let withholds = |policy: &PolicyText| policy.may_withhold_fields(bucket);
     let mut seeks_fields = policies::any(cluster, bucket, withholds);
     let mut seeks_directory = bucket.row.posix_permissions;
@@ -31,9 +40,13 @@ pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findin
     }
     let prefix = key::key(bucket.id(), b"");
     let mut rows = scan::<KeyRow>(&cluster.view, key::TABLE, &prefix)?;
-    while (seeks_fields || seeks_directory)
+    while (seeks_tags || seeks_fields || seeks_directory)
         && let Some((row_key, row)) = rows.next().transpose()?
     {
+        if seeks_tags && row.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty()) {
+            report_uploads(found, "it has tags, and its policy allows uploads without `s3:PutObjectTagging`");
+            seeks_tags = false;
+        }
         if seeks_fields && row.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty() || meta.lock.is_some()) {
             let change = (Change::WithheldFields, "readers of its tags and locks");
             policies::report_matching(cluster, bucket, change, withholds, found);

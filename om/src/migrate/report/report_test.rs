@@ -27,7 +27,7 @@ use crate::tables::work::{self, StateRow};
 use crate::tables::{TABLES, setting};
 
 const ID: BucketId = BucketId(7);
-const READS: [&str; 3] = ["TRASH_POLICIES", "WITHHELD_FIELDS", "CLOSED_DIRECTORIES"];
+const READS: [&str; 4] = ["TRASH_POLICIES", "WITHHELD_FIELDS", "UPLOAD_ACLS", "CLOSED_DIRECTORIES"];
 
 /// A secure cluster with the volumes `s3v`, `lake` and the tenant `acme`, and alice's bucket `data`.
 struct Fixture {
@@ -132,6 +132,10 @@ impl Fixture {
 
     fn ownership(&mut self, ownership: om::ObjectOwnership) -> &mut Self {
         self.setting(SettingKind::OwnershipControls, &om::OwnershipControls { ownership: ownership.into() })
+    }
+
+    fn s3_acls(&mut self) -> &mut Self {
+        self.within("s3v").ownership(om::ObjectOwnership::ObjectWriter)
     }
 
     fn policy(&mut self, document: String) -> &mut Self {
@@ -339,6 +343,10 @@ const CASES: &[Case] = &[
     (|f| f.directory("hr/", 0o755), "", ""),
     (|f| f.tagged_key().policy(statement("Allow", "s3:GetObject", "")), "", "WITHHELD_FIELDS"),
     (|f| f.tagged_key().policy(statement("Allow", "s3:Get*", "")), "", ""),
+    (|f| f.tagged_key().policy(statement("Allow", "s3:PutObject", "")), "", "UPLOAD_ACLS"),
+    (|f| f.s3_acls().policy(statement("Allow", "s3:PutObject", "")), "", "UPLOAD_ACLS"),
+    (|f| f.s3_acls().tagged_key().policy(statement("Allow", "s3:PutObject*", "")), "", ""),
+    (|f| f.within("s3v").policy(statement("Allow", "s3:PutObject", "")), "", ""),
 ];
 
 #[test]
@@ -388,12 +396,21 @@ fn paired(fixture: &mut Fixture) -> &mut Fixture {
     fixture.put(crate::tables::site::TABLE, ID.get().to_be_bytes(), &row)
 }
 
+fn with_default<'a>(fixture: &'a mut Fixture, algorithm: &str) -> &'a mut Fixture {
+    let default = om::DefaultEncryption { algorithm: algorithm.into(), ..Default::default() };
+    fixture.setting(SettingKind::Encryption, &default)
+}
+
+fn with_object(fixture: &mut Fixture) -> &mut Fixture {
+    fixture.put(key::TABLE, key::key(ID, b"k"), &KeyRow { generation: 1, ..KeyRow::default() })
+}
+
 fn on_all_buckets(action: &str) -> String {
     statement("Allow", action, "").replace("data/*", "*")
 }
 
 /// The changes for restrictions that no earlier release enforced.
-const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 21] = [
+const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 24] = [
     (|f| f.user("bob", Some(on_all_buckets("s3:ListAllMyBuckets"))), "BUCKET_LISTINGS"),
     (|f| f.user("bob", Some(on_all_buckets("s3:List*"))), ""),
     (|f| f.user("bob", Some(statement("Allow", "s3:*", ""))), ""),
@@ -406,6 +423,9 @@ const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 21] = [
     (|f| f.user("bob", Some(statement("Deny", "*", ""))), ""),
     (|f| f.set(|it| it.has_kms = true).policy(statement("Allow", "s3:GetObject", PUBLIC)), "PUBLIC_KMS"),
     (|f| f.set(|it| it.has_kms = true), ""),
+    (|f| with_object(with_default(f, "aws:kms")), "KMS_DEFAULTS"),
+    (|f| with_default(f, "aws:kms"), ""),
+    (|f| with_object(with_default(f, "AES256")), ""),
     (|f| f.with(|b| b.has_foreign_ids = true), "REPLICA_WRITES"),
     (|f| f.with(as_replica), "REPLICA_WRITES"),
     (

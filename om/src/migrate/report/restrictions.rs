@@ -48,6 +48,7 @@ pub(super) fn of_bucket(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Find
     {
         found.add(Change::PublicKms, bucket, reason, Vec::new());
     }
+    rules::kms_default(cluster, bucket, found)?;
     if bucket.row.ranger.is_some() {
         found.add(Change::RangerRanges, bucket, "it is bound to Ranger", Vec::new());
     }

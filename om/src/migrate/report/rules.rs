@@ -1,15 +1,19 @@
 //! The changes for a bucket's background work, which gets its author's permissions.
 
+use std::ops::Bound;
+
 use ozone_common::acl::Right;
-use ozone_proto::om::v1::{Author, DefaultEncryption, Logging, SettingKind};
-use prost::Message;
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::{Author, Logging, SettingKind};
 
 use super::bucket::Bucket;
 use super::change::Change;
 use super::policies::PolicyText;
 use super::{Cluster, Findings, commands};
-use crate::core::CoreError;
 use crate::core::buckets::job::{self, Job, Rules};
+use crate::core::work::task::Object;
+use crate::core::{CoreError, encryption};
+use crate::tables::expiry::{Item, Kind};
 use crate::tables::{bucket, setting, work};
 
 pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) -> Result<(), CoreError> {
@@ -61,7 +65,27 @@ fn log_target(cluster: &Cluster<'_>, source: &Bucket, logging: &Logging) -> Resu
 
 pub(super) fn uses_kms(cluster: &Cluster<'_>, bucket: &Bucket) -> Result<bool, CoreError> {
     let document = setting::get(&cluster.view, bucket.id(), SettingKind::Encryption)?;
-    Ok(document.is_some_and(|it| DefaultEncryption::decode(it).is_ok_and(|default| default.algorithm == "aws:kms")))
+    Ok(document.is_some_and(|it| encryption::uses_kms(&it)))
+}
+
+/// Reports a bucket whose unencrypted objects wait for the author of its KMS default.
+pub(super) fn kms_default(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findings) -> Result<(), CoreError> {
+    let (view, id) = (&cluster.view, bucket.id());
+    if !uses_kms(cluster, bucket)? || view.get(setting::AUTHORS, &setting::key(id, SettingKind::Encryption))?.is_some()
+    {
+        return Ok(());
+    }
+    for kind in [Kind::Key, Kind::Version] {
+        for row in view.scan_prefix(kind.table(), &id.get().to_be_bytes(), Bound::Unbounded)? {
+            let (row_key, value) = row?;
+            if Object::decode(Item { kind, row_key }, value)?.is_some_and(|it| it.row.encryption().is_none()) {
+                let command = commands::set_again(bucket, SettingKind::Encryption);
+                found.add(Change::KmsDefaults, bucket, "it has unencrypted objects", command);
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns why `author` may lack the permissions for work in `bucket`, as the rest of a sentence about her. Only an
