@@ -346,7 +346,8 @@ impl Command {
             }
             Self::Delete { bucket, recursive } => {
                 let address = bucket.require_bucket()?;
-                recursive.confirm(&format!("bucket {bucket} with all its keys and scheduled snapshots"))?;
+                recursive
+                    .confirm(&format!("bucket {bucket} with all its keys, scheduled snapshots and undo snapshots"))?;
                 with_om(cluster, &bucket, async |connection| {
                     if recursive.is_recursive() {
                         delete::empty_bucket(&connection, &address).await?;

@@ -2,24 +2,21 @@
 
 use anyhow::{Result, bail};
 use clap::Args;
-use ozone_client::proto::om::v1::{self as om, BucketAddress, SnapshotOrigin};
+use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::{Error, ErrorCode};
 
 use super::list::Page;
-use super::{bucket, schedule, snapshot};
+use super::{bucket, schedule};
 use crate::confirm;
 use crate::connect::Connection;
 use crate::exit::Usage;
 
-/// Starts the names of the snapshots that the OM takes for a mirror's rounds.
-const MIRROR_PREFIX: &str = ".mirror-";
-
 /// The options of a delete that can be recursive.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct RecursiveArgs {
-    /// Permanently delete all contents first, including old versions and incomplete uploads. For an admin, that
-    /// includes the snapshots of schedules and restores
+    /// Permanently delete all contents first, including old versions, incomplete uploads and the undo snapshots of
+    /// restores. For an admin, that includes the snapshots of schedules
     #[arg(short, long)]
     recursive: bool,
     /// Do not ask for confirmation
@@ -100,46 +97,8 @@ async fn ensure_deletable(connection: &Connection, address: &BucketAddress, is_a
     if !is_admin {
         ensure_no_schedule(connection, address).await?;
     }
-    let path = address.path();
-    let mut snapshots = snapshot::fetch_all(connection, address).await?;
-    let is_mirrors = |snapshot: &om::SnapshotInfo| snapshot.name.starts_with(MIRROR_PREFIX);
-    if is_admin && snapshots.iter().any(is_mirrors) && is_sent_within_pair(connection, address).await? {
-        // The OM deletes such a bucket despite the snapshots of its mirror.
-        snapshots.retain(|snapshot| !is_mirrors(snapshot));
-    }
-    let request = om::GetContentSummary { bucket: Some(address.clone()), ..Default::default() };
-    let directory_snapshots = connection.client.content_summary(&connection.context(), request).await?.snapshots;
-    let remaining = match snapshots.iter().find(|it| !is_admin || it.origin() == SnapshotOrigin::Manual) {
-        Some(snapshot) => Some(format!("snapshot `{}`", snapshot.name)),
-        None => (directory_snapshots != 0).then(|| "directory snapshots".to_owned()),
-    };
-    if let Some(remaining) = remaining {
-        let text = format!("bucket `{path}` has {remaining}: delete its snapshots first");
-        return Err(refusal(ErrorCode::BucketNotEmpty, text));
-    }
-    if !snapshots.is_empty() {
-        let request = om::ListRestores { bucket: Some(address.clone()), ..Default::default() };
-        let restores = connection.client.list_restores(&connection.context(), request).await?.restores;
-        if let Some(running) = restores.iter().find(|restore| restore.ended_ms == 0) {
-            let text = format!("restore {} is running in bucket `{path}`: wait for its end, or cancel it", running.id);
-            return Err(refusal(ErrorCode::InvalidBucketState, text));
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether a bucket is replicated to the cluster with which this one is paired.
-async fn is_sent_within_pair(connection: &Connection, address: &BucketAddress) -> Result<bool> {
-    let remote = async |bucket| -> Result<Option<String>> {
-        let request = om::GetSiteStatus { bucket: Some(bucket), ..Default::default() };
-        match connection.client.get_site_status(&connection.context(), request).await {
-            // The cluster is not paired.
-            Err(error) if error.code == ErrorCode::InvalidArgument => Ok(None),
-            status => Ok(status?.buckets.pop().map(|site| site.remote)),
-        }
-    };
-    let pair = remote(BucketAddress::default()).await?;
-    Ok(pair.is_some() && pair == remote(address.clone()).await?)
+    let snapshots = connection.client.disposable_snapshots(&connection.context(), address).await;
+    Ok(snapshots.map(drop).map_err(|error| error.context("nothing was deleted"))?)
 }
 
 /// Fails if a schedule forbids a non-admin to delete a bucket, or could take a snapshot while she empties it.
@@ -166,8 +125,8 @@ async fn ensure_no_schedule(connection: &Connection, address: &BucketAddress) ->
     Err(refusal(ErrorCode::BucketNotEmpty, format!("bucket `{path}` has a snapshot schedule: {remedy}")))
 }
 
-/// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. For an admin, also deletes
-/// the snapshots of schedules and restores. Fails before deleting anything if other snapshots would remain.
+/// Deletes all keys of a bucket, with all their versions, and aborts its multipart uploads. Also deletes the
+/// snapshots that go with the bucket. Fails before deleting anything if other snapshots would remain.
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
@@ -178,28 +137,12 @@ pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> R
         // Deleting a link must not empty its target.
         return Ok(());
     }
-    let is_admin = is_admin(connection).await?;
-    ensure_deletable(connection, address, is_admin).await?;
+    ensure_deletable(connection, address, is_admin(connection).await?).await?;
     // ORDER: the snapshots go last. An empty bucket gets no new one, and a delete that fails at a key leaves the
     // schedule and its snapshots intact.
     delete_keys(connection, address).await?;
     abort_uploads(connection, address).await?;
-    if is_admin {
-        delete_automatic_snapshots(connection, address).await?;
-    }
-    Ok(())
-}
-
-async fn delete_automatic_snapshots(connection: &Connection, address: &BucketAddress) -> Result<()> {
-    let snapshots = snapshot::fetch_all(connection, address).await?;
-    for snapshot in snapshots.into_iter().filter(|it| it.origin() != SnapshotOrigin::Manual) {
-        let request = om::DeleteSnapshot { bucket: Some(address.clone()), name: snapshot.name };
-        match connection.client.delete_snapshot(&connection.context(), request).await {
-            Err(error) if error.code != ErrorCode::SnapshotNotFound => return Err(error.into()),
-            _ => {} // Deleted by this command, or expired.
-        }
-    }
-    Ok(())
+    Ok(connection.client.delete_disposable_snapshots(&connection.context(), address).await?)
 }
 
 async fn delete_keys(connection: &Connection, address: &BucketAddress) -> Result<()> {

@@ -70,6 +70,7 @@
 
 // The hidden modules serve O3's own gateways, not applications. They are public because those are other crates.
 mod address;
+mod bucket_snapshots;
 pub mod client;
 pub mod config;
 pub mod context;

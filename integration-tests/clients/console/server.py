@@ -134,6 +134,32 @@ def snapshots_and_restores_are_paged() -> None:
     assert call("GET", f"{bucket}/objects?prefix=.snapshot/b/", admin, expect=200).json()["items"] == []
     missing = call("GET", f"{bucket}/objects?prefix=.snapshot/x/", admin, expect=404)
     assert missing.json()["code"] == "SNAPSHOT_NOT_FOUND"
+    misplaced = {"snapshot": "d", "paths": [{"path": "a", "to": "/check"}]}
+    assert "leading slash" in call("POST", f"{bucket}/restores", admin, misplaced, expect=400).json()["message"]
+
+
+def a_bucket_is_deleted_with_its_automatic_snapshots() -> None:
+    admin, bucket = basic(*ADMIN), "/volumes/s3v/buckets/scheduled"
+
+    def origins() -> list[str]:
+        return sorted(it["origin"] for it in call("GET", f"{bucket}/snapshots", admin, expect=200).json()["items"])
+
+    call("POST", "/volumes/s3v/buckets", admin, {"name": "scheduled"}, expect=201)
+    call("PUT", f"{bucket}/object/upload?key=a", admin, b"text", expect=200)
+    call("PUT", f"{bucket}/snapshot-schedule", admin, {"tiers": [{"intervalSeconds": 86_400, "keep": 2}]}, expect=200)
+    deadline = time.time() + 60
+    while not origins():
+        assert time.time() < deadline
+    delete = f"{bucket}?withAutomaticSnapshots=true"
+    assert "objects" in call("DELETE", delete, admin, expect=409).json()["message"]
+    call("POST", f"{bucket}/objects/delete", admin, {"objects": [{"key": "a"}]}, expect=200)
+    call("DELETE", bucket, admin, expect=409)
+    call("POST", f"{bucket}/snapshots", admin, {"name": "named"}, expect=201)
+    assert "`named`" in call("DELETE", delete, admin, expect=409).json()["message"]
+    assert set(origins()) == {"manual", "schedule"}
+    call("DELETE", f"{bucket}/snapshots?name=named", admin, expect=204)
+    call("DELETE", delete, admin, expect=204)
+    call("GET", bucket, admin, expect=404)
 
 
 def failed_logins_are_limited() -> None:
@@ -188,6 +214,7 @@ sizes_are_limited()
 an_early_response_announces_the_close()
 diffs_of_any_size_are_paged()
 snapshots_and_restores_are_paged()
+a_bucket_is_deleted_with_its_automatic_snapshots()
 failed_logins_are_limited()
 idle_connections_make_room()
 only_the_status_is_served_without_the_om()

@@ -332,6 +332,25 @@ fn recursive_delete_empties_no_bucket_that_it_cannot_delete() {
 }
 
 #[test]
+fn owner_deletes_a_bucket_with_its_undo_snapshots_but_no_named_one() {
+    let cluster = &Cluster::shared();
+    let delete = "sh bucket delete /undone/data -r -y --as alice";
+    ok(cluster, "sh volume create /undone --user alice");
+    ok(cluster, "sh bucket create /undone/data --user alice");
+    put(cluster, "/undone/data/a", "old");
+    ok(cluster, "sh snapshot create /undone/data named --as alice");
+    put(cluster, "/undone/data/a", "new");
+    assert!(json(cluster, "sh snapshot restore /undone/data --from named --as alice")["undoSnapshot"].is_string());
+    assert_fails(cluster, delete, 1, "has snapshot `named`");
+    assert_eq!(cat(cluster, "/undone/data/a"), "old");
+    assert_eq!(json(cluster, "sh snapshot list /undone/data").as_array().unwrap().len(), 2);
+
+    ok(cluster, "sh snapshot delete /undone/data named --as alice");
+    ok(cluster, delete);
+    ok(cluster, "sh volume delete /undone");
+}
+
+#[test]
 fn admin_exempts_or_deletes_one_bucket_under_a_default() {
     let cluster = &Cluster::shared();
     let schedule = |rest: &str| format!("sh snapshot schedule {rest}");

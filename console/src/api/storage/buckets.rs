@@ -2,10 +2,10 @@
 
 use http::StatusCode;
 use ozone_client::proto::om::v1 as om;
-use ozone_common::ErrorCode;
 use ozone_common::name::S3_VOLUME;
+use ozone_common::{Error, ErrorCode};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -317,25 +317,51 @@ async fn set_bucket_replication(
     Ok(Json(Bucket::with_warnings(info, &state, &caller).await))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+struct Deletion {
+    /// Also delete the undo snapshots of restores and, for an admin, the snapshots of schedules. If the bucket has
+    /// another snapshot or an object, nothing is deleted.
+    with_automatic_snapshots: Option<bool>,
+}
+
 /// Delete a bucket
 ///
 /// The bucket must have no objects, versions or snapshots. As in S3, its incomplete uploads are aborted. Deleting a
 /// link does not affect the bucket to which it points.
 #[utoipa::path(
-    delete, path = "/volumes/{volume}/buckets/{bucket}", tag = "Buckets", params(BucketPath),
+    delete, path = "/volumes/{volume}/buckets/{bucket}", tag = "Buckets", params(BucketPath, Deletion),
     responses((status = 204, description = "The bucket was deleted.")),
 )]
-async fn delete_bucket(state: State, caller: Caller, Path(path): Path<BucketPath>) -> Result<StatusCode, ApiError> {
+async fn delete_bucket(
+    state: State,
+    caller: Caller,
+    Path(path): Path<BucketPath>,
+    Query(deletion): Query<Deletion>,
+) -> Result<StatusCode, ApiError> {
     let client = &state.client;
+    let mut deletes_snapshots = deletion.with_automatic_snapshots == Some(true);
     let address = || Some(path.address());
     loop {
         let not_empty = match client.delete_bucket(&caller.context(), om::DeleteBucket { address: address() }).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT),
             Err(error) if error.code == ErrorCode::BucketNotEmpty => error,
+            Err(error) if error.code == ErrorCode::ContainsSnapshot && deletes_snapshots => error,
             Err(error) => return Err(error.into()),
         };
         let request = om::ListVersions { bucket: address(), limit: 1, ..Default::default() };
-        if !client.list_versions(&caller.context(), request).await?.versions.is_empty() {
+        let page = client.list_versions(&caller.context(), request).await?;
+        let has_keys = !page.versions.is_empty();
+        if not_empty.code == ErrorCode::ContainsSnapshot {
+            if has_keys || page.truncated {
+                let text = format!("bucket `{}` still has objects or versions", path.address().path());
+                return Err(Error::new(ErrorCode::BucketNotEmpty, text).into());
+            }
+            client.delete_disposable_snapshots(&caller.context(), &path.address()).await?;
+            deletes_snapshots = false;
+            continue;
+        } else if has_keys {
             return Err(not_empty.into());
         }
         let request = om::ListUploads { bucket: address(), ..Default::default() };

@@ -62,10 +62,12 @@ export function confirmDeleteBucket(bucket: Bucket) {
     title: `Delete ${bucket.name}?`,
     body: bucket.link
       ? "This removes the link. The bucket that it points to keeps its objects."
-      : "The bucket must have no objects, versions or snapshots. Its settings and incomplete uploads are lost.",
+      : "The bucket must have no objects, no versions and no snapshots that somebody has created or renamed. " +
+        "Its settings, its incomplete uploads and the snapshots of its schedule and its restores are lost.",
     submit: bucket.link ? "Delete link" : "Delete bucket",
     onSubmit: async () => {
-      await api.delete("/volumes/{volume}/buckets/{bucket}", { path: addressOf(bucket) });
+      const query = { withAutomaticSnapshots: true };
+      await api.delete("/volumes/{volume}/buckets/{bucket}", { path: addressOf(bucket), query });
       navigate(href(["buckets"], { volume: bucket.volume }));
     },
   });
