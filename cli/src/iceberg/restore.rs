@@ -73,7 +73,8 @@ impl RestoreArgs {
             let live = Catalog { connection: &connection, bucket: address.require_bucket()?, root: String::new() };
             let generation = live.generation(&name).await?;
             let planned = plan(&live, &name, &source, job).await;
-            let (job, naming) = planned.with_context(|| format!("failed to restore {name} {source}"))?;
+            let failure = || format!("failed to restore {name} {source}");
+            let (mut job, naming) = planned.with_context(failure)?;
             let effect = naming.describe(&name);
             let note =
                 || effect.iter().for_each(|it| print_stderr(format_args!("note: {}", render::name(it.as_bytes()))));
@@ -83,7 +84,7 @@ impl RestoreArgs {
             }
             // A skipped file would be missing from the table.
             let plan = job.check(&connection).await?;
-            plan.require_complete().with_context(|| format!("failed to restore {name} {source}"))?;
+            plan.require_complete().with_context(failure)?;
             let asks = !self.yes && io::stdin().is_terminal();
             match (&naming, &effect) {
                 _ if self.yes => {}
@@ -91,19 +92,24 @@ impl RestoreArgs {
                 _ if asks => job.confirm(&plan, effect.as_deref()).await?,
                 _ => {}
             }
-            // The user confirms the table as a whole. The OM's confirmation would skip a file that was deleted during
-            // the question, and still restore the pointer.
-            ensure!(
-                !asks || live.generation(&name).await? == generation,
-                "{name} has changed since the dry run, so nothing was restored; run the command again"
-            );
+            if asks {
+                // The names were chosen before the dry run, so its confirmation does not cover them.
+                ensure!(
+                    live.generation(&name).await? == generation,
+                    "{name} has changed since the dry run, so nothing was restored; run the command again"
+                );
+                job = job.limited_to(plan);
+            }
             // ORDER: the rename comes first. With two pointers, a purge of one name would destroy the other's files.
             if let Naming::RenamedTo(present, generation) = &naming {
+                job.check(&connection).await?.require_complete().with_context(failure)?;
                 let renamed = live.rename(present, *generation, &name).await;
                 renamed.with_context(|| format!("failed to rename {present} back to {name}"))?;
+                // The confirmation was checked above, and would now count this rename as a change.
+                job = job.unconfirmed();
             }
             note();
-            job.run(&connection, true).await
+            job.requiring_all().run(&connection, true).await
         })
     }
 }

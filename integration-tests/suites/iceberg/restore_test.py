@@ -144,9 +144,27 @@ def test_a_table_is_confirmed_as_a_whole(lake):
     assert code == 1 and "has changed since the dry run" in text, text
     assert ids(catalog, "asked.t") == [1, 3]
 
-    # A file that is removed as an orphan during the question returns too.
+    # The restore would skip a file that is removed as an orphan during the question, so the pointer must stay.
     text, code = confirm_after(lake, "asked.t", "asked", lambda: [table.io.delete(url) for url in files])
+    assert code == 1 and "nothing was restored" in text and "it was changed after the dry run" in text, text
+    assert ids(catalog, "asked.t") == [1, 3]
+
+    other = catalog.load_table("asked.other")
+    text, code = confirm_after(lake, "asked.t", "asked", lambda: other.append(ROWS))
     assert (code, ids(catalog, "asked.t")) == (0, [1, 2, 3]), text
+
+
+def test_a_table_is_renamed_back_only_as_confirmed(lake):
+    catalog = prepare(lake, "moved")
+    table = catalog.rename_table("moved.t", "moved.new")
+    files = [task.file.file_path for task in table.scan().plan_files()]
+    table.delete("id > 1")
+    text, code = confirm_after(lake, "moved.t", "moved", lambda: [table.io.delete(url) for url in files])
+    assert code == 1 and "it was changed after the dry run" in text, text
+    assert (ids(catalog, "moved.new"), catalog.table_exists("moved.t")) == ([1], False)
+
+    text, code = confirm_after(lake, "moved.t", "moved", lambda: None)
+    assert (code, ids(catalog, "moved.t"), catalog.table_exists("moved.new")) == (0, [1, 2, 3], False), text
 
 
 def test_a_dropped_view_returns(lake):

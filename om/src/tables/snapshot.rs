@@ -34,7 +34,7 @@ pub const HELD: Table = Table("held");
 /// The queue of deleted snapshots whose rows are waiting to be reclaimed.
 pub const DELETED: Table = Table("deleted_snapshot");
 
-/// A snapshot. Tags 1–11 in use.
+/// A snapshot. Tags 1–12 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
@@ -70,6 +70,9 @@ pub struct SnapshotRow {
     /// In a bucket with directories, the IDs of the root and of the other directories above the restored paths.
     #[prost(uint64, repeated, tag = "11")]
     pub above_restored: Vec<u64>,
+    /// Whether it has the [properties](super::past::PropertiesRow) of all directories. Absent before layout version 5.
+    #[prost(bool, tag = "12")]
+    pub has_properties: bool,
 }
 
 impl SnapshotRow {

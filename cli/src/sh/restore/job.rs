@@ -100,6 +100,16 @@ impl Job {
         Self { request: om::StartRestore { confirmation: plan.last.confirmation, ..self.request }, ..self }
     }
 
+    /// Reverses [`Self::limited_to`].
+    pub fn unconfirmed(self) -> Self {
+        self.limited_to(Plan::default())
+    }
+
+    /// Makes the restore change nothing if it would skip a change.
+    pub fn requiring_all(self) -> Self {
+        Self { request: om::StartRestore { requires_all: true, ..self.request }, ..self }
+    }
+
     /// Returns the context of an error, which repeats the time as it was understood.
     fn failure(&self) -> String {
         format!("failed to restore {} {}", self.subject, self.source)

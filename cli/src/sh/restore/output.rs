@@ -11,6 +11,9 @@ use super::commands::Bucket;
 use crate::past_time::{self, PastTime};
 use crate::render::{self, Column, JsonList, Output};
 
+const UNRECORDED_QUOTAS: &str = "; this snapshot predates the upgrade and may lack the directories' quotas and their \
+                                 permission to have snapshots, which then stay as they are";
+
 /// The state that the user has asked to restore.
 #[derive(Clone, Debug)]
 pub enum Source {
@@ -54,6 +57,10 @@ fn describe_paths(paths: &[om::RestorePath], name: impl Fn(&[u8]) -> String) -> 
 
 /// Describes the moment that the OM has selected, in the zone of the time that the user has typed.
 pub fn source(selected: &om::RestoreSource, requested: Option<&Source>) -> String {
+    moment(selected, requested) + if selected.may_lack_quotas { UNRECORDED_QUOTAS } else { "" }
+}
+
+fn moment(selected: &om::RestoreSource, requested: Option<&Source>) -> String {
     let typed = requested.and_then(Source::time);
     let ms = selected.moment_ms();
     let moment = typed.map_or_else(|| past_time::exact_local(ms), |typed| typed.exact_in_same_zone(ms));
@@ -277,6 +284,8 @@ struct SourceJson<'a> {
     history_gap: Option<&'a str>,
     /// The ID of the restore that this one undoes.
     undone: Option<u64>,
+    /// Whether directories may keep their present quotas, because the snapshot has not recorded them.
+    may_lack_quotas: bool,
 }
 
 impl<'a> SourceJson<'a> {
@@ -289,6 +298,7 @@ impl<'a> SourceJson<'a> {
             versions_as_of: selected.and_then(|it| render::optional_time(it.versions_as_of_ms)),
             history_gap: selected.and_then(|it| if_set(&it.history_gap)),
             undone: selected.map(|it| it.undone).filter(|id| *id != 0),
+            may_lack_quotas: selected.is_some_and(|it| it.may_lack_quotas),
         }
     }
 }
@@ -409,6 +419,8 @@ mod tests {
             om::RestoreSource { snapshot: "s".into(), snapshot_created_ms: 1_577_836_800_000, ..Default::default() };
         let text = "from snapshot s of 2020-01-01 02:00:00.000 +02:00, the latest up to 2020-01-01 10:00:00 +02:00";
         assert_eq!(describe(snapshot.clone()), text);
+        let old = om::RestoreSource { may_lack_quotas: true, ..snapshot.clone() };
+        assert_eq!(describe(old), format!("{text}{UNRECORDED_QUOTAS}"));
         assert_eq!(
             describe(om::RestoreSource { history_gap: "why".into(), ..snapshot.clone() }),
             format!("{text}; the bucket's versions do not reach that time: why")

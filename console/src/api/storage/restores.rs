@@ -135,6 +135,9 @@ struct RestoreSource {
     history_gap: Option<String>,
     /// If the restore undoes another one, that restore's ID.
     undone: Option<String>,
+    /// Whether directories may keep their present quotas and permission to have snapshots, because the snapshot
+    /// predates the upgrade from release 0.3.0.
+    may_lack_quotas: bool,
 }
 
 impl From<om::RestoreSource> for RestoreSource {
@@ -146,6 +149,7 @@ impl From<om::RestoreSource> for RestoreSource {
             versions_as_of: Time::optional(source.versions_as_of_ms),
             history_gap: non_empty(source.history_gap),
             undone: (source.undone != 0).then(|| source.undone.to_string()),
+            may_lack_quotas: source.may_lack_quotas,
         }
     }
 }

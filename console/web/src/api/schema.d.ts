@@ -1480,6 +1480,7 @@ export interface components {
     };
     RestoreSource: {
       historyGap?: string | null;
+      mayLackQuotas: boolean;
       moment: components["schemas"]["Time"];
       snapshot?: string | null;
       snapshotCreated?: components["schemas"]["Time"] | null;
@@ -3160,7 +3161,9 @@ export interface operations {
   };
   delete_bucket: {
     parameters: {
-      query?: never;
+      query?: {
+        withAutomaticSnapshots?: boolean;
+      };
       path: {
         volume: string;
         bucket: string;

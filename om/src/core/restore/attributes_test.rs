@@ -79,6 +79,30 @@ fn properties_that_were_not_recorded_stay_as_they_are() {
 }
 
 #[test]
+fn a_restore_says_if_its_snapshot_may_lack_quotas() {
+    let (tree, flat) = (Layout::FileSystemOptimized, Layout::ObjectStore);
+    for (layout, is_finalized) in [(tree, false), (tree, true), (flat, true)] {
+        let mut bucket = Bucket::new(1, layout);
+        bucket.fixture.layout = 4;
+        bucket.steps("put d/f 1, snap old").fixture.layout = if is_finalized { 5 } else { 4 };
+        bucket.steps("snap new");
+        let copy = om::RestorePath { to: "copy/".into(), ..path("d/") };
+        let cases = [
+            (from("old", []), true),
+            (from("old", [path("d/")]), true),
+            (from("old", [path("d/f")]), false),
+            (from("old", [copy]), false),
+            (from("new", []), !is_finalized),
+        ];
+        for (request, lacks) in cases {
+            let sources = [bucket.plan(&request).unwrap().source, bucket.restore(&request).source];
+            let lacks = lacks && layout == tree;
+            assert_eq!(sources.map(|it| it.unwrap().may_lack_quotas), [lacks; 2], "{request:?}");
+        }
+    }
+}
+
+#[test]
 fn a_directory_that_keeps_new_entries_keeps_its_time() {
     let mut bucket = files("put d/f 1, mkdir e, put e/f 1");
     let then = bucket.details();

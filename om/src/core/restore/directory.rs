@@ -1,23 +1,38 @@
 //! Restores what a directory has outside its row: its quotas, its permission to have snapshots, and its time.
 //!
 //! A directory's row takes these along when it is preserved for a snapshot, and each change of them supersedes the row.
-//! If a snapshot still shows the current row, they are therefore as they were.
+//! If a snapshot still shows the current row, they are therefore as they were. A row that was preserved before layout
+//! version 5 lacks them. The directory then keeps its present ones, and the restore's source reports that.
 
 use ozone_common::id::DirectoryId;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1 as om;
 
 use super::apply::CHANGED;
+use super::permitted::Refusals;
 use super::rights::Checks;
 use super::sides::{Side, Sides};
 use crate::core::CoreError;
 use crate::core::directories::path::Entry;
 use crate::core::snapshots::history::AsOf;
 use crate::core::transaction::Tx;
+use crate::tables::bucket::Layout;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot::Scope;
+use crate::tables::snapshot_restore::RestoreRow;
 use crate::tables::usage::UsageRow;
+
+impl RestoreRow {
+    /// Returns the source as users see it, in a bucket of this layout.
+    pub(super) fn reported_source(&self, layout: Layout) -> om::RestoreSource {
+        let is_directory_in_place =
+            |it: &om::RestorePath| it.to.is_empty() && (it.path.is_empty() || it.path.ends_with(b"/"));
+        let has_directories = layout == Layout::FileSystemOptimized && self.paths.iter().any(is_directory_in_place);
+        om::RestoreSource { may_lack_quotas: has_directories && !self.has_properties, ..self.source.clone() }
+    }
+}
 
 impl Sides<'_> {
     /// Returns an entry of the side `as_of`. A directory has all the fields that a row of the table `past` has.
@@ -54,22 +69,12 @@ fn has_times_of(row: &KeyRow, used: &UsageRow, source: &KeyRow) -> bool {
 /// The result of a change that was made. It has the cause if a part of the change was skipped.
 pub(super) type Applied = Result<Option<Error>, CoreError>;
 
-/// Turns the refusal of one part of a change into the cause for which `part` is skipped.
-pub(super) fn unless_refused(part: &str, result: Result<(), CoreError>) -> Applied {
-    match result {
-        Ok(()) => Ok(None),
-        Err(CoreError::Rejected(error)) => {
-            Ok(Some(Error::new(error.code, format!("its {part} was not restored: {}", error.message))))
-        }
-        Err(stop) => Err(stop),
-    }
-}
-
-const fn quotas(row: &PropertiesRow) -> [(u64, Option<u64>); 2] {
+/// Returns the space and name quotas, each with the limit that an admin has set for it.
+pub(super) const fn quotas(row: &PropertiesRow) -> [(u64, Option<u64>); 2] {
     [(row.quota_bytes, row.admin_quota_bytes), (row.quota_names, row.admin_quota_names)]
 }
 
-/// Gives a directory the properties of `source`, as far as the user may set them. `before` is its row at the start of
+/// Gives a directory the [permitted](Checks::permitted) properties of `source`. `before` is its row at the start of
 /// the restore, if it had the path. The caller must preserve the row if this returns true, for a change.
 pub(super) fn restore_properties(
     tx: &mut Tx<'_>,
@@ -85,33 +90,15 @@ pub(super) fn restore_properties(
     if before.and_then(|row| row.properties.as_deref()).is_some_and(|before| *before != present && *wanted != present) {
         return Ok((false, Some(Error::new(ErrorCode::KeyChanged, CHANGED))));
     }
-    let mut outcomes = Vec::new();
     if quotas(&present) != quotas(wanted) {
-        // A quota only limits a directory, so anybody who may bring the directory back brings that back too.
-        let is_new = row.generation == tx.stamp.sequence;
-        let refusal = unless_refused("quota", if is_new { Ok(()) } else { check_quotas(checks, &present, wanted) })?;
-        if refusal.is_none() {
-            let used = tx.usage(bucket, directory)?;
-            [(used.quota_bytes, used.admin_quota_bytes), (used.quota_names, used.admin_quota_names)] = quotas(wanted);
-        }
-        outcomes.push(refusal);
+        let used = tx.usage(bucket, directory)?;
+        [(used.quota_bytes, used.admin_quota_bytes), (used.quota_names, used.admin_quota_names)] = quotas(wanted);
     }
     if present.is_snapshottable != wanted.is_snapshottable {
         let path = KeyName::new(checks.change.path.clone())?;
-        let set = |_| tx.set_snapshottable(Scope { bucket, directory }, &path, wanted.is_snapshottable);
-        outcomes.push(unless_refused("permission to have snapshots", checks.update_directory().and_then(set))?);
+        tx.set_snapshottable(Scope { bucket, directory }, &path, wanted.is_snapshottable)?;
     }
-    let is_changed = outcomes.iter().any(Option::is_none);
-    let join = |first: Error, second: Error| Error::new(first.code, format!("{}; {}", first.message, second.message));
-    Ok((is_changed, outcomes.into_iter().flatten().reduce(join)))
-}
-
-fn check_quotas(checks: &Checks<'_>, present: &PropertiesRow, wanted: &PropertiesRow) -> Result<(), CoreError> {
-    let set_by_admin = |row| quotas(row).map(|(quota, limit)| limit.unwrap_or(quota));
-    if !checks.update_directory()?.is_admin && set_by_admin(present) != set_by_admin(wanted) {
-        return Err(Error::new(ErrorCode::PermissionDenied, "only an admin may change an admin's quota").into());
-    }
-    Ok(())
+    Ok((present != *wanted, None))
 }
 
 /// Gives a directory the times of `source`. It keeps its own if it has other entries than the source, because clients
@@ -124,8 +111,9 @@ pub(super) fn restore_time(tx: &mut Tx<'_>, checks: &Checks<'_>, entry: &Entry, 
     if has_other_entries || has_times_of(row, &used, source) {
         return Ok(None);
     }
-    if let Some(refusal) = unless_refused("modification time", checks.set_time(source.modified_ms))? {
-        return Ok(Some(refusal));
+    let mut refusals = Refusals::default();
+    if !refusals.allows("modification time was", checks.set_time(source.modified_ms))? {
+        return Ok(refusals.0);
     }
     if row.modified_ms != source.modified_ms {
         let (modified_ms, backdated_from_ms) = (source.modified_ms, row.age_start_ms());

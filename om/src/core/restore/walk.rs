@@ -48,7 +48,7 @@ struct Frame {
     path: Vec<u8>,
     /// The number of stages that are done.
     done: usize,
-    /// The entry's former path and directories, if it is moved back.
+    /// The entry's former path and the directories that it leaves, if it is moved back.
     origin: Option<(Vec<u8>, Vec<DirectoryId>)>,
     /// The reason why the entry and all below it are left as they are.
     obstacle: Option<String>,
@@ -119,7 +119,7 @@ impl<'a> Walk<'a> {
             like: source_rows.clone().next_back(),
             missing: top.missing,
             missing_rows: source_rows.skip(top.source_ancestors.len().saturating_sub(top.missing)).collect(),
-            is_left: top.pair.source.is_none(),
+            lasting: top.pair.source.is_none().then_some(top.source_ancestors.len()),
         };
         let mut walk = Self {
             sides,
@@ -248,7 +248,7 @@ impl<'a> Walk<'a> {
             (None, ..) if self.path.keep_new => pair.before = None,
             (Some(source), None, Some(moves)) => {
                 if let Some(found) = moves.origin(source)? {
-                    origin = Some(([top, found.path].concat(), found.ancestors));
+                    origin = Some(([top, found.path].concat(), moves.left_by(found.ancestors)?));
                     pair.before = Some(found.side);
                 }
             }

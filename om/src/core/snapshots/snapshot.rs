@@ -251,6 +251,7 @@ fn insert(
         created_ms: tx.stamp.now_ms,
         root_attributes,
         is_indexed: true,
+        has_properties: migrate::records_properties(tx.stamp.layout),
         origin: origin.into(),
         is_protected: origin == SnapshotOrigin::Restore && tx.caller.admin && schedule::is_protected(tx.view, bucket)?,
         ..SnapshotRow::default()

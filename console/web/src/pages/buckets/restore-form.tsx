@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { api, Checkbox, ErrorNotice, Facts, Form, formatBytes, formatZonedTime, Loading } from "../../kit";
 import { Message, Notice, plural, Table, TextField, TIME_ZONE, useLoad, type Schema } from "../../kit";
 import type { Address } from "./common";
-import { CAUSE_COLUMN, CHANGE_COLUMNS, changeKey, formatCounts, HistoryGap, Paths, RESTORES } from "./restore-parts";
+import { CAUSE_COLUMN, CHANGE_COLUMNS, changeKey, formatCounts, SourceWarning, Paths, RESTORES } from "./restore-parts";
 import { Source, type Change, type Restore } from "./restore-parts";
 
 const CHANGES_SHOWN = 100;
@@ -61,7 +61,7 @@ function DryRun({ plan: { source, items, next, counts, refusal, skipped, skipped
           counts.bytes > 0 && ["Data", `${formatBytes(counts.bytes)}, which is not copied`],
         ]}
       />
-      <HistoryGap source={source} />
+      <SourceWarning source={source} />
       {refusal && (
         <Notice tone="danger">
           The restore is not possible: <Message text={refusal} />
@@ -128,12 +128,10 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
   const fullName = snapshot?.includes("/") === false ? `/${snapshot}` : snapshot;
   const body: Request = undo ? { undo: undo.id } : { snapshot: fullName, asOf, paths };
   const needsTime = isByTime && asOf === undefined;
-  // In a bucket without directories, such a text is a valid name, of a folder that nobody wants.
-  const isAddress = /^(\w+:\/)?\//.test(to);
 
-  const { plan, error } = useDryRun(path, needsTime || isAddress ? undefined : body);
+  const { plan, error } = useDryRun(path, needsTime ? undefined : body);
   const changesNeeded = plan?.next === null ? 1 : CHANGES_AWAITED;
-  const isReady = plan !== undefined && !isAddress && !plan.refusal && plan.counts.total >= changesNeeded;
+  const isReady = plan !== undefined && !plan.refusal && plan.counts.total >= changesNeeded;
   const start = async () =>
     onStart(await api.post(RESTORES, { path, body: { ...body, confirmation: plan?.confirmation } }));
   const targets = undo?.paths.map(({ path, to, isPrefix }) => ({ path: to ?? path, isPrefix }));
@@ -170,10 +168,7 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
       )}
       <section class="stack dry-run" aria-label="Dry run">
         {needsTime && <p class="muted">Enter a time to see what would change.</p>}
-        {isAddress && (
-          <Notice tone="danger">Enter the other path without the bucket and a leading slash, such as check/.</Notice>
-        )}
-        {!needsTime && !isAddress && !plan && !error && <Loading />}
+        {!needsTime && !plan && !error && <Loading />}
         <ErrorNotice error={error} />
         {plan && <DryRun plan={plan} />}
       </section>

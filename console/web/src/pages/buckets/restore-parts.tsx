@@ -41,8 +41,16 @@ export function Source({ source: { moment, snapshot, undone } }: { source: Schem
   );
 }
 
-/** Warns if a versioned bucket gets the state of a snapshot instead of that of the requested time. */
-export function HistoryGap({ source: { moment, historyGap } }: { source: Schema["RestoreSource"] }) {
+/** Warns if a snapshot lacks the quotas of directories, or stands in for the versions of the requested time. */
+export function SourceWarning({ source: { moment, historyGap, mayLackQuotas } }: { source: Schema["RestoreSource"] }) {
+  if (mayLackQuotas) {
+    return (
+      <Notice tone="warning">
+        This snapshot predates the upgrade. It may lack the quotas of folders and their permission to have snapshots,
+        which then stay as they are.
+      </Notice>
+    );
+  }
   if (!historyGap) return null;
   const text = `This is the state of ${formatZonedTime(moment)}. The versions do not reach the requested time`;
   return (

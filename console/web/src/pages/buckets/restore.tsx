@@ -8,7 +8,7 @@ import { useGet, usePaged, type Tone } from "../../kit";
 import type { Address } from "./common";
 import { RestoreForm, type Subject } from "./restore-form";
 import { CAUSE_COLUMN, CHANGE_COLUMNS, changeKey, formatCounts, isActive, Paths, RESTORES } from "./restore-parts";
-import { HistoryGap, Source, StateBadge, type Restore } from "./restore-parts";
+import { SourceWarning, Source, StateBadge, type Restore } from "./restore-parts";
 
 const PROGRESS_REFRESH_MS = 1000;
 
@@ -79,7 +79,7 @@ function RestoreProgress({ bucket, id, onUndo, onClose }: ProgressProps) {
             isOver && Boolean(undoSnapshot) && ["Can be undone until", formatZonedTime(expires)],
           ]}
         />
-        <HistoryGap source={restore.source} />
+        <SourceWarning source={restore.source} />
         {skipped > 0 && <Skipped path={path} />}
         <ErrorNotice error={cancellation.error} />
         <div class="form-actions">
