@@ -23,7 +23,7 @@ pub enum IdentityKind {
     Group,
 }
 
-/// A user or group. Tags 1–6, 8 and 9 in use.
+/// A user or group. Tags 1–6 and 8–10 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IdentityRow {
     /// The names of the attached policies.
@@ -52,6 +52,10 @@ pub struct IdentityRow {
     /// Whether the group has lost its last member, and still has a policy. Since layout version 5.
     #[prost(bool, tag = "9")]
     pub is_emptied: bool,
+    /// The start of the user's last suspension that the primary of a pair has ended, in milliseconds since the Unix
+    /// epoch, or 0. A replica that has missed the suspension learns of it from this. Since layout version 5.
+    #[prost(uint64, tag = "10")]
+    pub last_suspended_ms: u64,
 }
 
 /// The suspension that an admin has ordered, which has no end.

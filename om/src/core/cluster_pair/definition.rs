@@ -101,6 +101,7 @@ fn read_identity(view: &dyn Read, kind: IdentityKind, name: &str) -> Result<Opti
         // Each cluster notes by itself that a group is deleted.
         suspended_until_ms: if kind == IdentityKind::User { row.suspended_until_ms } else { 0 },
         is_restricted: row.is_restricted,
+        last_suspended_ms: row.last_suspended_ms,
     };
     shared.policies.sort_unstable();
     shared.groups.sort_unstable();

@@ -172,6 +172,17 @@ fn departing_user(view: &dyn Read, name: &str) -> Result<Option<String>, CoreErr
     Ok(Some(user.to_owned()))
 }
 
+/// Removes a user's last suspension from a definition, for a replica that cannot store it yet. The rest must follow,
+/// because it may suspend her again.
+pub(super) fn drop_last_suspension(definition: &mut om::Definition) {
+    if let Some(Value::Identity(user)) = &mut definition.value {
+        user.last_suspended_ms = 0;
+        if *user == om::SharedIdentity::default() {
+            definition.value = None;
+        }
+    }
+}
+
 pub(super) fn apply(tx: &mut Tx<'_>, pair: &ClusterRow, received: &Received) -> Result<(), CoreError> {
     let new = &received.definition;
     let (kind, own) = Kind::split(&new.name)?;
@@ -311,6 +322,7 @@ fn put_identity(
         }
         row.role = new.tenant_role;
         row.suspended_until_ms = new.suspended_until_ms;
+        row.last_suspended_ms = new.last_suspended_ms;
         row.memberships = new.groups;
         // The primary's admin has resumed the name, perhaps for another entry of the directory.
         if old.is_deleted() {

@@ -31,6 +31,7 @@ use crate::core::buckets::link;
 use crate::core::command::{Address, Defined};
 use crate::core::site::Site;
 use crate::core::transaction::{Tx, empty_response};
+use crate::migrate::records_origins;
 use crate::tables::cluster_pair::{ClusterRow, shared};
 use crate::tables::marks::TIMELINE;
 
@@ -89,7 +90,10 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: ClusterCommand) -> Result<Op, CoreEr
             pair.put(&mut tx.batch);
         }
         ClusterCommand::NotePartner(partner) => ClusterRow { partner, ..require(tx.view)? }.put(&mut tx.batch),
-        ClusterCommand::Follow(sender, received) => {
+        ClusterCommand::Follow(sender, mut received) => {
+            if !records_origins(tx.stamp.layout) {
+                follow::drop_last_suspension(&mut received.definition);
+            }
             let pair = roles::admit(tx.view, &sender)?;
             pair.put(&mut tx.batch);
             follow::apply(tx, &pair, &received)?;

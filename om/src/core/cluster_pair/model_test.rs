@@ -184,6 +184,15 @@ impl Cluster {
         all
     }
 
+    /// Returns the number of each user's latest suspension. A user who is still suspended has no sessions anyway.
+    fn suspensions(&self) -> [u64; 4] {
+        let view = &self.core.store;
+        USERS.map(|user| match identity::get(view, IdentityKind::User, user).unwrap().suspended_until_ms {
+            0 => crate::tables::revocation::suspension(view, user).unwrap().unwrap_or_default().sequence,
+            _ => u64::MAX,
+        })
+    }
+
     fn switch_to(&mut self, other: &mut Self) {
         for site in Site::all(&self.core.store).unwrap() {
             self.run(Command::Site(SiteCommand::Change(site.address, Change::Demote(Demote::default())))).unwrap();
@@ -210,8 +219,16 @@ fn the_replica_admits_what_the_primary_does_through_switches() {
     for seed in 0..20 {
         let (mut primary, mut replica) = clusters(seed);
         for round in 0..30 {
+            let before = [primary.suspensions(), replica.suspensions()];
             (0..primary.core.random_below(20)).for_each(|_| primary.change_randomly());
             assert_eq!(primary.share(&mut replica), [""; 0], "seed {seed}, round {round}");
+            // A new number ends the sessions that a cluster has issued.
+            let ended = |now: [u64; 4], before: [u64; 4]| Vec::from_iter((0..4).filter(|it| now[*it] != before[*it]));
+            assert_eq!(
+                ended(primary.suspensions(), before[0]),
+                ended(replica.suspensions(), before[1]),
+                "seed {seed}, round {round}"
+            );
             assert_eq!(primary.observe(), replica.observe(), "seed {seed}, round {round}");
             if primary.core.one_in(4) {
                 primary.switch_to(&mut replica);
@@ -290,6 +307,20 @@ fn a_conflict_keeps_no_replaced_secret_and_no_suspended_user_valid() {
         assert!(east.share(&mut west).contains(&"user bob".to_owned()));
         assert_eq!(west.observe(), [""; 0]);
     }
+}
+
+#[test]
+fn a_user_follows_again_after_a_suspension_on_the_replica() {
+    let (mut east, mut west) = clusters(1);
+    east.attach("ann", "read", "narrow");
+    east.share(&mut west);
+    for change in [UserChange::Suspend, UserChange::Resume] {
+        west.run(Command::ChangeUser { user: "ann".into(), change }).unwrap();
+    }
+    let before = west.suspensions();
+    east.attach("ann", "write", "wide");
+    assert_eq!(east.share(&mut west), [""; 0]);
+    assert_eq!(west.suspensions(), before);
 }
 
 #[test]

@@ -29,18 +29,22 @@ fn written(tx: &Tx<'_>, table: Table) -> BTreeMap<Bytes, Option<Bytes>> {
 }
 
 /// Gives a new number to each user whose suspension a command begins or ends. Its end counts too, because it may have
-/// begun before layout version 5, or in a history that was lost.
+/// begun before layout version 5, in a history that was lost, or only in the other cluster of a pair.
 fn record_suspensions(tx: &mut Tx<'_>) -> Result<()> {
     for (key, value) in written(tx, identity::TABLE) {
         let user = identity::name(&key)?;
         let after = value.map(|it| decode::<IdentityRow>(identity::TABLE, it)).transpose()?.unwrap_or_default();
-        if key != IdentityKind::User.key(&user)
-            || after.suspended_until_ms == identity::get(tx.view, IdentityKind::User, &user)?.suspended_until_ms
-        {
+        if key != IdentityKind::User.key(&user) {
+            continue;
+        }
+        let before = identity::get(tx.view, IdentityKind::User, &user)?;
+        let is_missed = ![0, before.last_suspended_ms].contains(&after.last_suspended_ms);
+        if after.suspended_until_ms == before.suspended_until_ms && !is_missed {
             continue;
         }
         let last = suspension(tx.view, &user)?;
-        let revoked_ms = last.filter(|_| after.suspended_until_ms == 0).map_or(tx.stamp.now_ms, |it| it.revoked_ms);
+        let known_ms = last.map_or(0, |it| it.revoked_ms).max(after.last_suspended_ms);
+        let revoked_ms = if after.suspended_until_ms == 0 && known_ms != 0 { known_ms } else { tx.stamp.now_ms };
         let sequence = tx.stamp.sequence.max(last.unwrap_or_default().sequence + 1);
         put_suspension(&mut tx.batch, &user, &RevocationRow { revoked_ms, sequence, slot: 0 });
     }

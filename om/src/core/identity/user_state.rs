@@ -14,7 +14,8 @@ use super::{credentials, deleted_name, origin, policy, user};
 use crate::core::CoreError;
 use crate::core::buckets::job;
 use crate::core::transaction::{Tx, empty_response};
-use crate::migrate::records_deleted_names;
+use crate::migrate::{records_deleted_names, records_origins};
+use crate::tables::cluster_pair::ClusterRow;
 use crate::tables::decode;
 use crate::tables::identity::{self, DELETED, IdentityKind, IdentityRow, SUSPENDED};
 use crate::tables::revocation::{self, RevocationRow};
@@ -110,7 +111,8 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
         UserChange::Resume => {
             let confirms = row.is_deleted() || row.suspended_until_ms <= tx.stamp.now_ms;
             let row = if confirms { deleted_name::confirm(tx, user, row)? } else { row };
-            let row = IdentityRow { suspended_until_ms: 0, ..row };
+            let last_suspended_ms = suspension_to_share(tx, user, &row)?.unwrap_or(row.last_suspended_ms);
+            let row = IdentityRow { suspended_until_ms: 0, last_suspended_ms, ..row };
             let is_inherited = tx.stamp.now_ms < suspended_until_ms(tx.view, user, &row)?;
             if let Some((_, name)) = user.split_once('$').filter(|_| is_inherited) {
                 return Err(
@@ -123,6 +125,16 @@ pub(crate) fn change(tx: &mut Tx<'_>, user: &str, change: UserChange) -> Result<
     };
     policy::put_identity(tx, IdentityKind::User, user, &row);
     Ok(empty_response())
+}
+
+/// Returns the start of a suspension that is ending, if a replica must learn of it. An admin's suspension on the replica
+/// leaves no trace, so that the user follows the primary again after it.
+fn suspension_to_share(tx: &Tx<'_>, user: &str, row: &IdentityRow) -> ozone_kvstore::Result<Option<u64>> {
+    let is_primary = ClusterRow::get(tx.view)?.is_some_and(|pair| !pair.role.is_read_only());
+    if row.suspended_until_ms == 0 || !is_primary || !records_origins(tx.stamp.layout) {
+        return Ok(None);
+    }
+    Ok(Some(revocation::suspension(tx.view, user)?.map_or(tx.stamp.now_ms, |it| it.revoked_ms)))
 }
 
 /// The suspension also refuses a user who needs no key, such as one with a Kerberos ticket or a federated session.
