@@ -1,6 +1,7 @@
 """Runs commands, in particular the program under test, which $OZONE_PROGRAM names."""
 
 import atexit
+import errno
 import functools
 import os
 import shutil
@@ -43,11 +44,17 @@ def program() -> Path:
 def _link_or_copy(source: Path, target: Path) -> None:
     target.parent.mkdir()
     target.parent.chmod(0o755)
-    if source.stat().st_mode & 0o004 and source.stat().st_dev == target.parent.stat().st_dev:
-        os.link(source, target)
-    else:
-        shutil.copyfile(source, target)
-        target.chmod(0o755)
+    if source.stat().st_mode & 0o004:
+        try:
+            os.link(source, target)
+        except OSError as error:
+            # Two mounts of one device cannot share a file either.
+            if error.errno != errno.EXDEV:
+                raise
+        else:
+            return
+    shutil.copyfile(source, target)
+    target.chmod(0o755)
 
 
 def unprivileged(directory: Path) -> list[str | Path]:
