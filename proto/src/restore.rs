@@ -32,6 +32,12 @@ impl RestorePath {
     pub fn target(&self) -> &bytes::Bytes {
         if self.to.is_empty() { &self.path } else { &self.to }
     }
+
+    /// Returns the path with which a later restore undoes this one.
+    #[must_use]
+    pub fn for_undo(&self) -> Self {
+        Self { path: self.target().clone(), is_prefix: self.is_prefix, ..Self::default() }
+    }
 }
 
 impl RestoreSource {

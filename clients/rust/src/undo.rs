@@ -36,13 +36,8 @@ impl Client {
             planned => return planned.map(|_| by_id),
         };
         // An OM of release 0.3.0 does not know `undo`. It needs the snapshot and the paths, and has no confirmations.
-        let target = |path: &om::RestorePath| om::RestorePath {
-            path: path.target().clone(),
-            is_prefix: path.is_prefix,
-            ..Default::default()
-        };
         // ORDER: the last path is undone first, because it may refer to the others, as a table's pointer does.
-        let paths = restore.paths.iter().rev().map(target).collect();
+        let paths = restore.paths.iter().rev().map(om::RestorePath::for_undo).collect();
         let by_name = om::StartRestore { snapshot: format!("/{}", restore.undo_snapshot), paths, undo: 0, ..by_id };
         if plan(&by_name).await?.confirmation.is_empty() { Ok(by_name) } else { Err(refusal) }
     }

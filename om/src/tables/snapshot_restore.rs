@@ -21,7 +21,7 @@ pub const PROGRESS: Table = Table("restore_progress");
 /// The table of the changes that they have skipped.
 pub const SKIPPED: Table = Table("restore_skipped");
 
-/// What a restore does, and for whom. Tags 1–13 in use.
+/// What a restore does, and for whom. Tags 1–15 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRow {
     /// The resolved paths.
@@ -64,9 +64,15 @@ pub struct RestoreRow {
     /// The dry run that the user has confirmed. Absent before layout version 5.
     #[prost(message, optional, tag = "13")]
     pub confirmed: Option<Confirmation>,
+    /// Whether the snapshot [has the properties](super::snapshot::SnapshotRow::has_properties) of all directories.
+    #[prost(bool, tag = "14")]
+    pub has_properties: bool,
+    /// Whether the restore fails if its check finds a change to skip. Absent before layout version 5.
+    #[prost(bool, tag = "15")]
+    pub requires_all: bool,
 }
 
-/// What a dry run has compared. Its client passes it to the start. Tags 1–5 in use.
+/// What a dry run has compared. Its client passes it to the start. Tags 1–6 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Confirmation {
     /// The bucket's ID.
@@ -84,6 +90,9 @@ pub struct Confirmation {
     /// The CRC-32C of the root directory's attributes, whose changes are not in the journal.
     #[prost(fixed32, tag = "5")]
     pub root_crc32c: u32,
+    /// The requested time, which is later than that of the versions if it was in the future.
+    #[prost(uint64, tag = "6")]
+    pub requested_ms: u64,
 }
 
 /// A pass of a restore over its paths.
@@ -112,7 +121,7 @@ pub struct Position {
     pub stage: u32,
 }
 
-/// The sums over a restore's changes. Tags 1–3 in use.
+/// The sums over a restore's changes. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tally {
     /// The numbers of changes.
@@ -124,6 +133,9 @@ pub struct Tally {
     /// What they add to the usage of each directory that has a quota.
     #[prost(btree_map = "uint64, message", tag = "3")]
     pub directories: std::collections::BTreeMap<u64, Growth>,
+    /// For each directory whose quotas they change, the quotas that still limit them.
+    #[prost(btree_map = "uint64, message", tag = "4")]
+    pub quotas: std::collections::BTreeMap<u64, super::past::PropertiesRow>,
 }
 
 /// A change of usage. Tags 1–2 in use.

@@ -26,20 +26,22 @@ fn digest(attributes: Option<&AttributesRow>) -> u32 {
 }
 
 impl Restore {
-    /// Describes a dry run that has seen the commands up to `sequence`.
-    pub(super) fn confirmation(&self, sequence: u64) -> Confirmation {
+    /// Describes a dry run for the time `requested_ms` that has seen the commands up to `sequence`.
+    pub(super) fn confirmation(&self, sequence: u64, requested_ms: u64) -> Confirmation {
         Confirmation {
             bucket: self.bucket.id,
             sequence,
             snapshot: self.snapshot().unwrap_or(0),
             versions_as_of_ms: self.row.source.versions_as_of_ms,
             root_crc32c: digest(self.bucket.root_attributes.as_ref()),
+            requested_ms,
         }
     }
 
     /// Returns whether a dry run had the same source.
     pub(super) fn has_source_of(&self, dry_run: &Confirmation) -> bool {
-        Confirmation { root_crc32c: dry_run.root_crc32c, ..self.confirmation(dry_run.sequence) } == *dry_run
+        let own = self.confirmation(dry_run.sequence, dry_run.requested_ms);
+        Confirmation { root_crc32c: dry_run.root_crc32c, ..own } == *dry_run
     }
 
     /// Returns the row to store. Release 0.3.0 may continue the restore until the upgrade is finalized, and would not
@@ -49,12 +51,14 @@ impl Restore {
             return Ok(self.row);
         }
         let last_change = changed::last_change(tx.view, self.bucket_id(), u64::MAX)?;
-        if self.row.confirmed.is_some_and(|it| last_change > it.sequence || it != self.confirmation(it.sequence)) {
+        if let Some(it) = self.row.confirmed
+            && (last_change > it.sequence || it != self.confirmation(it.sequence, it.requested_ms))
+        {
             let text = "the bucket was changed after the dry run; repeat it, or finalize the upgrade";
             return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
         }
         let source = om::RestoreSource { history_gap: String::new(), undone: 0, ..self.row.source };
-        Ok(RestoreRow { source, confirmed: None, ..self.row })
+        Ok(RestoreRow { source, confirmed: None, requires_all: false, ..self.row })
     }
 }
 

@@ -16,7 +16,7 @@ use crate::core::queries::list::page_limit;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
 use crate::core::{CoreError, Hint};
-use crate::tables::bucket::{self, BucketRow};
+use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::{self as table, Position, ProgressRow, RestoreRow, Tally};
 use crate::tables::{self, corrupt, decode, encode};
@@ -45,12 +45,7 @@ fn row(view: &dyn Read, bucket: BucketId, id: u64) -> Result<RestoreRow, CoreErr
 /// Returns the paths that a restore changes, the last first as an undo needs them, if it still has its record.
 pub(super) fn targets(view: &dyn Read, bucket: BucketId, id: u64) -> Result<Option<Vec<om::RestorePath>>, CoreError> {
     let row: Option<RestoreRow> = tables::get(view, table::TABLE, &table::key(bucket, id))?;
-    let target = |it: &om::RestorePath| om::RestorePath {
-        path: it.target().clone(),
-        is_prefix: it.is_prefix,
-        ..Default::default()
-    };
-    Ok(row.map(|row| row.paths.iter().rev().map(target).collect()))
+    Ok(row.map(|row| row.paths.iter().rev().map(om::RestorePath::for_undo).collect()))
 }
 
 pub(super) fn load_active(
@@ -101,6 +96,7 @@ pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError>
     let (started_ms, origin) = (tx.stamp.now_ms, origin::of_caller(tx)?);
     let row = RestoreRow { started_ms, origin, ..request.resolve(tx.view, tx.settings, &tx.caller)?.into_row(tx)? };
     make_room(tx, bucket_id)?;
+    let layout = bucket.layout();
     let undo_snapshot = snapshot::create_automatic(tx, bucket, PREFIX, SnapshotOrigin::Restore, &row.paths)?;
     let progress = ProgressRow {
         state: RestoreState::Checking.into(),
@@ -111,7 +107,7 @@ pub(super) fn start(tx: &mut Tx<'_>, request: &Request) -> Result<Op, CoreError>
     tx.batch.put(table::TABLE, table::key(bucket_id, id), encode(&row));
     tx.batch.put(table::PROGRESS, table::key(bucket_id, id), encode(&progress));
     tx.hints.push(Hint::Restores(bucket_id));
-    Ok(Op::Restore(to_wire(id, row, progress, undo_snapshot)))
+    Ok(Op::Restore(to_wire(id, (row, layout), progress, undo_snapshot)))
 }
 
 /// If the caller has too many records, deletes her oldest that no longer has an undo snapshot to expire.
@@ -177,7 +173,7 @@ pub(super) fn end(
     };
     tx.batch.put(table::PROGRESS, table::key(bucket_id, id), encode(&progress));
     tx.hints.extend([Hint::Restores(bucket_id), Hint::Schedules(Some(bucket_id))]);
-    let mut status = status(tx.view, bucket_id, id, progress)?;
+    let mut status = status(tx.view, &bucket, id, progress)?;
     if status.done.unwrap_or_default().total() == 0
         && snapshot::automatic(tx.view, bucket_id, id, SnapshotOrigin::Restore)?.is_some()
         && is_unused(tx.view, bucket_id, id)?
@@ -199,7 +195,7 @@ pub(super) fn cancel(tx: &mut Tx<'_>, address: &Address, id: u64) -> Result<Op, 
     let bucket = tx.bucket(address)?;
     let (row, progress) = visible(tx.view, &tx.caller, (address, &bucket), id)?;
     if !progress.is_active() {
-        return Ok(Op::Restore(status(tx.view, BucketId(bucket.id), id, progress)?));
+        return Ok(Op::Restore(status(tx.view, &bucket, id, progress)?));
     }
     if row.author.is_admin && !tx.caller.admin {
         let text = format!("an admin has started restore {id}; only an admin may cancel it");
@@ -219,12 +215,17 @@ pub(super) fn expire(tx: &mut Tx<'_>, bucket: BucketId, id: u64) -> Result<Op, C
     Ok(empty_response())
 }
 
-fn to_wire(id: u64, row: RestoreRow, progress: ProgressRow, undo_snapshot: String) -> om::RestoreStatus {
+fn to_wire(
+    id: u64,
+    (row, layout): (RestoreRow, Layout),
+    progress: ProgressRow,
+    undo_snapshot: String,
+) -> om::RestoreStatus {
     om::RestoreStatus {
         id,
         state: progress.state,
+        source: Some(row.reported_source(layout)),
         user: row.author.user,
-        source: Some(row.source),
         paths: row.paths,
         undo_snapshot,
         started_ms: row.started_ms,
@@ -238,9 +239,10 @@ fn to_wire(id: u64, row: RestoreRow, progress: ProgressRow, undo_snapshot: Strin
     }
 }
 
-fn status(view: &dyn Read, bucket: BucketId, id: u64, progress: ProgressRow) -> Result<om::RestoreStatus, CoreError> {
+fn status(view: &dyn Read, bucket: &BucketRow, id: u64, progress: ProgressRow) -> Result<om::RestoreStatus, CoreError> {
+    let (layout, bucket) = (bucket.layout(), BucketId(bucket.id));
     let undo_snapshot = Scope::root(bucket).at(view, id)?.map(|(name, _)| name).unwrap_or_default();
-    Ok(to_wire(id, row(view, bucket, id)?, progress, undo_snapshot))
+    Ok(to_wire(id, (row(view, bucket, id)?, layout), progress, undo_snapshot))
 }
 
 fn may_see(caller: &Caller, bucket: &BucketRow, row: &RestoreRow) -> bool {
@@ -272,7 +274,7 @@ pub(crate) fn get(
 ) -> Result<om::RestoreStatus, CoreError> {
     let bucket = find_bucket(view, address)?;
     let (bucket_id, id) = (BucketId(bucket.id), request.id);
-    let mut status = status(view, bucket_id, id, visible(view, caller, (address, &bucket), id)?.1)?;
+    let mut status = status(view, &bucket, id, visible(view, caller, (address, &bucket), id)?.1)?;
     if request.skipped_limit != 0 {
         let start = table::skipped_key(bucket_id, id, request.skipped_start);
         let rows = view.scan_prefix(table::SKIPPED, &table::key(bucket_id, id), Bound::Included(&start))?;
@@ -298,7 +300,7 @@ pub(crate) fn list(
             if page.truncated {
                 break;
             }
-            page.restores.push(status(view, bucket_id, id, progress)?);
+            page.restores.push(status(view, &bucket, id, progress)?);
         }
     }
     Ok(page)

@@ -32,8 +32,11 @@ pub(crate) const PATHS_MAX: usize = 100;
 pub struct Request {
     address: Address,
     wanted: Wanted,
+    /// The requested time, or 0.
+    pub(super) as_of_ms: u64,
     paths: Vec<RestorePath>,
     confirmed: Option<Confirmation>,
+    requires_all: bool,
     /// For an undo by a user who is no admin, the user with the access that she has to its paths.
     undoer: Option<Caller>,
 }
@@ -42,10 +45,16 @@ pub(super) fn is_in(directory: &[u8], path: &[u8]) -> bool {
     path.starts_with(directory) || path == without_slash(directory)
 }
 
+/// Returns whether a path starts with `/` or with `SCHEME://`.
+fn is_address(path: &[u8]) -> bool {
+    let scheme = path.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    path.starts_with(b"/") || path[scheme..].starts_with(b"://")
+}
+
 impl Request {
     /// Checks what does not depend on the bucket.
     pub(crate) fn new(address: Address, wire: om::StartRestore) -> Result<Self, Error> {
-        let om::StartRestore { snapshot, as_of_ms, paths, undo, confirmation, .. } = wire;
+        let om::StartRestore { snapshot, as_of_ms, paths, undo, confirmation, requires_all, .. } = wire;
         let longest = paths.iter().map(|it| it.path.len().max(it.to.len())).fold(snapshot.len(), usize::max);
         if longest > PATH_LENGTH_MAX {
             return Err(Error::invalid(format!("a name of {longest} bytes exceeds the maximum of {PATH_LENGTH_MAX}")));
@@ -59,7 +68,7 @@ impl Request {
         };
         let confirmed = (!confirmation.is_empty()).then(|| Confirmation::decode(confirmation)).transpose();
         let confirmed = confirmed.map_err(|_| Error::invalid("invalid confirmation: it is not from a dry run"))?;
-        Ok(Self { address, wanted, paths, confirmed, undoer: None })
+        Ok(Self { address, wanted, as_of_ms, paths, confirmed, requires_all, undoer: None })
     }
 
     pub(super) const fn address(&self) -> &Address {
@@ -106,6 +115,7 @@ impl Request {
     /// Returns the request with the time of an earlier dry run, which differs if the user has asked for the future.
     pub(super) fn with_time_of(mut self, earlier: &Confirmation) -> Self {
         if let Wanted::Versions { time_ms, .. } = self.wanted
+            && earlier.requested_ms == self.as_of_ms
             && (1..time_ms).contains(&earlier.versions_as_of_ms)
         {
             self.wanted = Wanted::Versions { time_ms: earlier.versions_as_of_ms, journal: 0 };
@@ -148,6 +158,7 @@ impl Request {
         row.directory = found.scope.directory.get();
         row.directory_length = found.directory.len() as u32;
         row.is_indexed = found.row.is_indexed;
+        row.has_properties = found.row.has_properties;
         Ok(Some(found))
     }
 
@@ -165,6 +176,7 @@ impl Request {
             always_checks_acls: caller.always_checks_acls,
             new_owner: (!rights::controls(caller, &bucket)).then(|| caller.owner_name().to_owned()),
             confirmed: self.confirmed,
+            requires_all: self.requires_all,
             ..RestoreRow::default()
         };
         let finder = Finder { view, address: &self.address, bucket: &bucket, paths: &self.paths };
@@ -364,6 +376,11 @@ impl Resolver<'_> {
             false if !is_file && !source.is_prefix => [&to[..], b"/"].concat().into(),
             _ => to.clone(),
         };
+        // Without directories, such a name is valid, but its user has hardly meant a folder named `/` or `s3:`.
+        if is_address(&to) && !is_address(&source.path) {
+            let text = format!("invalid target `{}`: give it without the bucket and a leading slash", lossy(&to));
+            return Err(Error::invalid(text).into());
+        }
         check_name(&restore.bucket, &to)?;
         if restore.has_directories() {
             Path::parse(&to)?;

@@ -389,6 +389,24 @@ fn a_clock_that_was_ahead_leaves_no_change_in_the_future() {
 }
 
 #[test]
+fn a_confirmation_holds_only_for_its_own_time() {
+    let mut bucket = versioned();
+    let early = bucket.steps("put a 1").fixture.now_ms;
+    let late = bucket.steps("put a 2").fixture.now_ms;
+    let confirmed = |bucket: &Bucket, time, asked| om::StartRestore {
+        confirmation: bucket.plan(&as_of(asked)).unwrap().confirmation,
+        ..as_of(time)
+    };
+    let mixed = confirmed(bucket.steps("put a 3"), late, early);
+    assert_eq!(bucket.start(&mixed), Err(ErrorCode::PreconditionFailed));
+
+    let now = bucket.fixture.now_ms;
+    let future = confirmed(&bucket, now + 5000, now + 5000);
+    bucket.fixture.now_ms += 10_000;
+    assert_eq!(bucket.restore(&future).source.unwrap().versions_as_of_ms, now);
+}
+
+#[test]
 fn a_time_whose_changes_were_lost_is_refused() {
     let mut bucket = versioned();
     let last = bucket.steps("put a 1").fixture.now_ms;

@@ -132,7 +132,7 @@ pub(super) fn restrict(
     let mut shown = Some(UsageRow::default());
     for path in paths {
         let target = path.target();
-        row.restored.push(RestorePath { path: target.clone(), is_prefix: path.is_prefix, ..RestorePath::default() });
+        row.restored.push(path.for_undo());
         if bucket.layout() == Layout::FileSystemOptimized {
             let ancestors = resolve_directories(tx.view, bucket, &Path::parse(target)?.ancestors, None)?;
             above.extend(ancestors.iter().map(|it| it.id).chain([DirectoryId::ROOT]).map(DirectoryId::get));

@@ -27,7 +27,7 @@ pub(crate) type Recorded = BTreeMap<BucketId, BTreeSet<(u64, Bytes)>>;
 /// Returns the identity and the metadata of a version, which stay the same during a period. How its data is stored is
 /// not part of that.
 pub(crate) fn described(row: &KeyRow) -> KeyRow {
-    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, .. } =
+    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, encryption: _, replication_chosen: _ } =
         row.meta.clone().unwrap_or_default();
     headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
@@ -47,12 +47,11 @@ pub(crate) fn described(row: &KeyRow) -> KeyRow {
 /// Returns the version `stored` with the metadata that it had in the period `recorded`.
 pub(crate) fn as_described(stored: KeyRow, recorded: &KeyRow) -> KeyRow {
     let KeyRow { content_type, meta, owner, acl, attributes, .. } = recorded.clone();
-    let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, .. } = meta.unwrap_or_default();
-    let own = stored.meta.clone().unwrap_or_default();
-    headers.extend(own.headers.iter().filter(|header| header.name == STORAGE_CLASS_HEADER).cloned());
-    headers.sort();
-    let meta = MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, lock, ..own }.unless_empty();
-    KeyRow { content_type, meta, owner, acl, attributes, ..stored }
+    let MetaRow { headers, encryption, replication_chosen, .. } = stored.meta.clone().unwrap_or_default();
+    let mut meta = MetaRow { encryption, replication_chosen, ..meta.unwrap_or_default() };
+    meta.headers.extend(headers.into_iter().filter(|header| header.name == STORAGE_CLASS_HEADER));
+    meta.headers.sort();
+    KeyRow { content_type, meta: meta.unless_empty(), owner, acl, attributes, ..stored }
 }
 
 impl Tx<'_> {
@@ -73,8 +72,12 @@ impl Tx<'_> {
         }
     }
 
-    fn history_ms(&self) -> Result<u64, CoreError> {
-        Ok(self.stamp.now_ms + self.eras()?.last().map_or(0, |era| era.offset_ms))
+    fn history_ms(&mut self) -> Result<u64, CoreError> {
+        let time_ms = match self.history_ms {
+            Some(known) => known,
+            None => self.stamp.now_ms + self.eras()?.last().map_or(0, |era| era.offset_ms),
+        };
+        Ok(*self.history_ms.insert(time_ms))
     }
 
     /// Records that the OM has lost the changes since its last command, or since a backup of the time `backup_ms`.
