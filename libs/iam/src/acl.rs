@@ -170,7 +170,12 @@ impl Acl {
 
     /// Returns whether the ACL grants permissions only to `owner`.
     pub fn is_private(&self, owner: &str) -> bool {
-        self.grants.iter().all(|grant| matches!(&grant.grantee, Grantee::User(user) if user == owner))
+        self.names_only(|user| user == owner)
+    }
+
+    /// Returns whether the ACL grants permissions only to users that `accepts` selects.
+    pub fn names_only(&self, accepts: impl Fn(&str) -> bool) -> bool {
+        self.grants.iter().all(|grant| matches!(&grant.grantee, Grantee::User(user) if accepts(user)))
     }
 
     /// Returns whether the ACL grants `permission` to `requester`. Grants to public groups count only if `allow_public`

@@ -10,7 +10,9 @@ use crate::authorize::{AccessRequest, Bucket, Decision, Object, Reason, Requeste
 use crate::place::{Original, Place, TrashPath, UNNAMED, may_contain_trash};
 use crate::principal::{arn_of, plain_name, short_name};
 use crate::service::{ServiceAction, ServiceRequest};
-use crate::{Acl, Action, Assumption, ConditionKey, Policy, RequestContext, Share, Statements, acl_from_om};
+use crate::{
+    Acl, Action, Assumption, ConditionKey, Permission, Policy, RequestContext, Share, Statements, acl_from_om,
+};
 
 /// LIMIT: resources of the policies that are tried to find out whether the caller has any access below a directory.
 const EXAMPLES_MAX: usize = 64;
@@ -365,6 +367,21 @@ impl<'a> Evaluator<'a> {
             action,
             A::PutObjectTagging | A::PutObjectVersionTagging | A::DeleteObjectTagging | A::DeleteObjectVersionTagging
         ) && self.policies().any(Policy::needs_existing_tags)
+    }
+
+    /// Returns whether the bucket's ACL lets the caller write. As in S3, that includes a new object's ACL and tags.
+    pub fn has_write_grant(&self) -> bool {
+        self.scope.bucket.is_some_and(|Bucket { acl, ownership, public_access_block, .. }| {
+            let (is_account, allow_public) = (self.caller.policies.is_none(), !public_access_block.ignore_acls);
+            ownership.acls_enabled()
+                && acl.is_some_and(|acl| acl.allows(self.requester(), is_account, Permission::Write, allow_public))
+        })
+    }
+
+    /// Returns whether the caller may give her new object `acl` although no rule decides on `PutObjectAcl`.
+    pub fn write_includes(&self, acl: &Acl) -> bool {
+        let is_owner = |name: &str| self.is_caller(name) || self.scope.bucket.is_some_and(|it| it.owner == name);
+        acl.names_only(is_owner) || self.has_write_grant()
     }
 
     /// Returns keys below `directory` that the policies name for the caller.

@@ -267,6 +267,14 @@ impl Policy {
         self.needs_existing_tags
     }
 
+    /// Returns whether an object can gain readers or writers by losing its tags.
+    pub fn restricts_by_tags(&self) -> bool {
+        self.statements.iter().any(|Statement { effect, conditions, .. }| {
+            let is_allow = *effect == Effect::Allow;
+            conditions.iter().any(|it| it.uses_existing_tags() && it.holds(is_allow, &crate::EmptyContext) == is_allow)
+        })
+    }
+
     /// Returns whether a decision can depend on the encryption, ACL, storage class, lock or tags of a new object.
     pub fn needs_new_object(&self) -> bool {
         self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::describes_new_object)

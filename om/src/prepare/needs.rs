@@ -30,9 +30,10 @@ impl Needs {
         let needs = self.grant(Action::PutObject, key(name));
         let Some(om::ObjectMeta { acl, lock, tags, .. }) = meta else { return needs };
         let lock = lock.as_ref();
+        let new_acl = || Target::NewAcl(name.clone(), acl.as_ref().map(acl_from_om).unwrap_or_default());
         Self { tags: tags.clone().into_iter().collect(), ..needs }
-            .veto_if(!tags.is_empty(), Action::PutObjectTagging, || key(name))
-            .veto_if(acl.is_some(), Action::PutObjectAcl, || key(name))
+            .grant_if(!tags.is_empty(), Action::PutObjectTagging, || Target::NewTags(name.clone()))
+            .grant_if(acl.is_some(), Action::PutObjectAcl, new_acl)
             .veto_if(is_public(acl.as_ref()), Action::PutObjectAcl, || Target::PublicAcl)
             .grant_if(lock.is_some_and(|lock| lock.mode != 0), Action::PutObjectRetention, || key(name))
             .grant_if(lock.is_some_and(|lock| lock.held.is_some()), Action::PutObjectLegalHold, || key(name))

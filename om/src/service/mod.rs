@@ -93,6 +93,8 @@ mod setting;
 mod share;
 #[cfg(test)]
 mod share_test;
+#[cfg(test)]
+mod sharing_test;
 mod shared;
 mod site;
 pub(crate) mod site_probe;

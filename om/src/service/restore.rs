@@ -30,6 +30,10 @@ impl Rights for CallerRights {
         let ReadCheck { caller, required, .. } = self.check_as(view, op, Change::of(op)?.with_stored(op))?;
         Ok((caller, required))
     }
+
+    fn now_ms(&self) -> u64 {
+        self.subject.now_ms
+    }
 }
 
 impl<L: Log> AccessService<L> {

@@ -19,7 +19,7 @@ use crate::prepare::convert;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 
-fn snapshot() -> Op {
+pub(super) fn snapshot() -> Op {
     Op::CreateSnapshot(om::CreateSnapshot { bucket: lake(), name: "s".into() })
 }
 
@@ -66,7 +66,18 @@ impl Lake {
         self.finish_restore(user, self.start_restore(user, start).await).await.unwrap()
     }
 
-    async fn has_key(&self, key: &str) -> bool {
+    /// Restores `path`, checks that the dry run has named what is skipped, and returns the causes.
+    pub(super) async fn restore_as_planned(&self, user: &str, path: &str) -> Vec<String> {
+        let Ok(Reply::RestorePlan(mut planned)) = self.run(user, plan(path)).await else { panic!("no plan") };
+        planned.changes.retain(|change| !change.cause.is_empty());
+        let status = self.restore(user, start(path, "")).await;
+        let state = if planned.changes.is_empty() { RestoreState::Done } else { RestoreState::Incomplete };
+        assert_eq!((&status.skipped_changes, status.state()), (&planned.changes, state));
+        assert_eq!(status.done, planned.counts);
+        causes(&status)
+    }
+
+    pub(super) async fn has_key(&self, key: &str) -> bool {
         self.run("root", get(key)).await.is_ok()
     }
 }
@@ -306,8 +317,8 @@ async fn only_an_admin_restores_an_admins_quota() {
         .await;
     lake.expect("root", [set_quota("data", 50, false), remove("data/b", false)].map(|op| (op, true))).await;
 
-    let status = lake.restore("alice", start("", "")).await;
-    assert_eq!(causes(&status), ["data/: its quota was not restored: only an admin may change an admin's quota"]);
+    let causes = lake.restore_as_planned("alice", "").await;
+    assert_eq!(causes, ["data/: its quota was not restored: only an admin may change an admin's quota"]);
     assert_eq!([lake.name_quota("data").await, lake.name_quota("open").await], [50, 100]);
     assert!(lake.has_key("data/b").await);
     assert_eq!(lake.restore("root", start("", "")).await.state(), RestoreState::Done);
@@ -322,7 +333,7 @@ async fn a_users_directory_returns_with_its_quota_but_gains_her_nothing() {
     lake.expect("alice", [set_quota("home", 100, true), snapshot(), set_quota("home", 50, false)].map(|op| (op, true)))
         .await;
 
-    let causes_of = async |lake: &Lake| causes(&lake.restore("bob", start("home", "")).await).concat();
+    let causes_of = async |lake: &Lake| lake.restore_as_planned("bob", "home").await.concat();
     let refused = causes_of(&lake).await;
     assert!(refused.starts_with("home/: its quota was not restored: user `bob` may not"), "{refused}");
     assert_eq!(lake.name_quota("home").await, 50);
@@ -373,7 +384,10 @@ async fn a_legal_hold_returns_only_for_a_user_who_may_set_it() {
     lake.bucket_policy([&allow[..], &[statement("Deny", "PutObjectLegalHold", "lake/*")]].concat()).await;
 
     for (user, counts) in [("bob", (1, 1)), ("bob", (0, 1)), ("alice", (1, 0)), ("bob", (0, 0))] {
+        let Ok(Reply::RestorePlan(mut planned)) = lake.run(user, plan("")).await else { panic!("no plan") };
+        planned.changes.retain(|change| !change.cause.is_empty());
         let status = lake.restore(user, start("", "")).await;
+        assert_eq!((&planned.changes, planned.counts), (&status.skipped_changes, status.done));
         assert_eq!((status.done.unwrap().total(), status.skipped), counts, "{status:?}");
         assert!(causes(&status).iter().all(|cause| cause.starts_with("k: its lock was not restored")), "{status:?}");
     }

@@ -112,17 +112,19 @@ impl<B: Backend> PermissionService<B> {
         let is_bucket_owned = is_bucket_owned && request.admission == Admission::ByS3Rules;
         // Anonymous uploads belong to the bucket owner.
         let owner = if is_bucket_owned || user.is_empty() { &bucket.owner } else { user };
+        let rules = || evaluator(request, Some(bucket), Action::PutObject);
         if let Some(requested) = requested.filter(|_| !is_bucket_owned) {
             let acl = requested.to_acl(owner, &bucket.owner);
             check_public_access_block(bucket, &acl)?;
             self.check_grantees(request, &requested).await?;
-            self.access.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned).await?;
+            let is_included = rules().write_includes(&acl);
+            self.access.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, is_included).await?;
             meta.acl = Some(acl_to_om(&acl));
         }
         if !meta.tags.is_empty() {
-            self.access
-                .authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned)
-                .await?;
+            // A user may tag the objects that she owns.
+            let is_included = !is_bucket_owned && (!user.is_empty() || rules().has_write_grant());
+            self.access.authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, is_included).await?;
         }
         // Owning an object does not imply permission to lock it, because a locked object stays in the bucket at the
         // bucket owner's expense.
@@ -290,6 +292,47 @@ mod tests {
                     let code = if is_accepted { "" } else { "AccessControlListNotSupported" };
                     assert_eq!(fixture.send(write).await.code, code, "{headers:?}");
                     assert_eq!(fixture.send(call("GET", "/bucket/k?acl")).await.ok().body, owner_only);
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_policy_lets_an_upload_share_its_object_only_with_put_object_acl() {
+        let fixture = Fixture::new().await;
+        let ownership = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule>";
+        fixture
+            .send(call("PUT", "/bucket?ownershipControls").body(format!("{ownership}</OwnershipControls>")))
+            .await
+            .ok();
+        fixture.send(call("DELETE", "/bucket?publicAccessBlock")).await.assert_status(204, "");
+        fixture.put("source", "x").await;
+        let allow = async |actions: &str| {
+            let rest = r#""Effect": "Allow", "Principal": "*", "Resource": "arn:aws:s3:::bucket/*""#;
+            let policy = format!(r#"{{"Statement": {{"Action": ["s3:GetObject"{actions}], {rest}}}}}"#);
+            fixture.send(call("PUT", "/bucket?policy").body(policy)).await.assert_status(204, "");
+        };
+        for (actions, bucket_acl, may_share) in [
+            (r#", "s3:PutObject""#, "private", false),
+            (r#", "s3:PutObject*""#, "private", true),
+            ("", "public-read-write", true),
+        ] {
+            allow(actions).await;
+            fixture.send(call("PUT", "/bucket?acl").header("x-amz-acl", bucket_acl)).await.ok();
+            for (name, value, by_user, by_anonymous) in [
+                ("x-amz-acl", "private", true, true),
+                ("x-amz-acl", "bucket-owner-full-control", true, true),
+                ("x-amz-acl", "public-read", may_share, may_share),
+                ("x-amz-grant-read", "id=carol", may_share, may_share),
+                ("x-amz-tagging", "a=b", true, may_share),
+            ] {
+                let copy = call("PUT", "/bucket/k").header("x-amz-copy-source", "bucket/source");
+                let copy = copy.header("x-amz-tagging-directive", "REPLACE");
+                let put = call("PUT", "/bucket/k").body("x");
+                let writes = [put.clone(), copy, call("POST", "/bucket/k?uploads")].map(|it| (it.user("bob"), by_user));
+                for (write, is_accepted) in writes.into_iter().chain([(put.user(""), by_anonymous)]) {
+                    let code = fixture.send(write.header(name, value)).await.code;
+                    assert_eq!(code, if is_accepted { "" } else { "AccessDenied" }, "{actions} {name}: {value}");
                 }
             }
         }

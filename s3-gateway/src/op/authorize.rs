@@ -427,8 +427,8 @@ impl<B: Backend> AccessService<B> {
         Ok(Box::pin(self.shared.client.authorize(&self.shared.ctx_with(request, admission), op)).await?)
     }
 
-    /// Authorizes an additional action, such as tagging, on the object that the request creates. If the writer will own
-    /// the object, only an explicit deny rejects the action, because an owner needs no explicit allow.
+    /// Authorizes an additional action, such as tagging, on the object that the request creates. If it `is_included` in
+    /// the write, it needs an `Allow` only in the user's own policies.
     ///
     /// # Errors
     /// `AccessDenied` if the action is not allowed.
@@ -438,10 +438,10 @@ impl<B: Backend> AccessService<B> {
         bucket: &Bucket,
         action: Action,
         key: &[u8],
-        is_writer_owned: bool,
+        is_included: bool,
     ) -> S3Result<()> {
         let admission = match self.evaluate(request, Some(bucket), action, Subject::key(key)) {
-            Verdict::Undecided if is_writer_owned => return Ok(()),
+            Verdict::Undecided if is_included => return Ok(()),
             verdict => admit(request, bucket, action, verdict)?,
         };
         // As for a native client, the ACLs that allow the write also allow its metadata, except for some locks.

@@ -54,7 +54,7 @@ rows! {
     period::HistoryRow { complete_from_ms records is_trimmed is_upgraded }
     period::ErasRow { eras }
     period::Era { from_ms offset_ms is_lost }
-    snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c }
+    snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c requested_ms }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
     key::ExtendedRow { name; text value }
@@ -75,7 +75,7 @@ rows! {
     part::RunRow { first_part count offset stored_offset length stored_length generation }
     snapshot::SnapshotRow {
         sequence created_ms root_attributes is_indexed bytes replicated_bytes origin is_protected is_renamed_undo
-        restored above_restored
+        restored above_restored has_properties
     }
     snapshot::ScopeRow { held_bytes }
     snapshot::ChangeRow { past_since is_hidden first_snapshot moved_inode; text name }
@@ -90,14 +90,14 @@ rows! {
     schedule::Slot { period snapshot }
     snapshot_restore::RestoreRow {
         paths source snapshot directory directory_length author always_checks_acls new_owner started_ms is_indexed
-        origin history_ms confirmed
+        origin history_ms confirmed has_properties requires_all
     }
     snapshot_restore::ProgressRow { state pass position steps planned done skipped ended_ms error snapshot user }
     snapshot_restore::Position { index stage; text name }
-    snapshot_restore::Tally { counts bucket directories }
+    snapshot_restore::Tally { counts bucket directories quotas }
     snapshot_restore::Growth { names bytes }
     RestorePath { keep_new overwrite is_prefix; text path to }
-    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone }
+    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone may_lack_quotas }
     RestoreCounts { created replaced updated renamed deleted bytes }
     RestoreChange { action length cause; text path from }
     shared::SharedRow { extra_owners bytes owners }
@@ -162,6 +162,7 @@ rows! {
     delegation::TokenRow { expires_ms is_login origin, secret password encrypted digest }
     identity::IdentityRow {
         policies memberships access_keys role suspended_until_ms is_restricted is_confirmed is_emptied
+        last_suspended_ms
     }
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {

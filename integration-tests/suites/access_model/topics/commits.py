@@ -57,11 +57,21 @@ class Commits(Topic):
     def owns(self, user: User, stored: Object) -> bool:
         return user.is_admin or user.name in (stored.owner, self.bucket.owner)
 
-    def may_label(self, user: User, key: str, actions: list[str]) -> bool:
-        """Policies must not refuse the tags and S3 ACL of a new object."""
+    def may_label(self, user: User, key: str, tags: dict[str, str], grants: list[tuple[str, str]]) -> bool:
+        """Policies must not refuse the tags and S3 ACL of a new object, and their `PutObject` does not share it."""
+        actions = ["PutObjectTagging"] * bool(tags) + ["PutObjectAcl"] * bool(grants)
+        if any(self.is_denied(user, action, key) for action in actions):
+            return False
+        # The object that is replaced has no say.
+        bucket = replace(self.bucket, objects={key: Object(self.bucket.owner, b"", [])})
+        lacking = [it for it in actions if not (user.is_admin or Rules().s3_allows(user, bucket, True, it, key))]
         if user.needs_policy:
-            return all(self.may(user, action, key) for action in actions)
-        return not any(self.is_denied(user, action, key) for action in actions)
+            return not lacking
+        if "PutObjectAcl" not in lacking or {grantee for grantee, _ in grants} <= {user.name, bucket.owner}:
+            return True
+        request = self.request("grpc", user, "write", key)
+        request.address.bucket = replace(self.bucket, policy=[])
+        return Rules().allows(request)
 
     def payload(self, user: User, data: bytes, is_inline: bool) -> dict[str, Any]:
         """Returns the fields for the data. The OM reads no blocks, so they are not written."""
@@ -97,7 +107,7 @@ class Commits(Topic):
             expected &= is_inline or self.owns(user, stored)
         else:
             what, is_public = "an overwrite", any(grantee in PUBLIC_GROUPS for grantee, _ in grants)
-            expected &= self.may_label(user, key, ["PutObjectTagging"] * bool(tags) + ["PutObjectAcl"] * bool(grants))
+            expected &= self.may_label(user, key, tags, grants)
             expected &= not (is_public and self.bucket.blocks_s3("block_public_acls"))
         fields |= {"key": key.encode(), "append": append, "extends_inline": extends, "meta": meta}
         fields |= self.payload(user, data, is_inline)

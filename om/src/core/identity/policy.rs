@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::Policy;
 use ozone_kvstore::{Op as RowOp, Read, Table};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -27,6 +28,17 @@ const POLICIES_PER_PAGE_MAX: usize = 100;
 /// The policy of a restricted user who has no other. It matches no request.
 pub(crate) const EMPTY_POLICY: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","NotAction":"*","Resource":"*"}]}"#;
+
+/// Returns whether `selects` accepts any policy that is attached to a user or group.
+pub(crate) fn any_attached(view: &dyn Read, selects: fn(&Policy) -> bool) -> Result<bool, CoreError> {
+    for entry in view.scan_prefix(identity::POLICIES, &[], Bound::Unbounded)? {
+        let row: PolicyRow = decode(identity::POLICIES, entry?.1)?;
+        if row.attached != 0 && Policy::parse_identity_policy(&row.document).is_ok_and(|policy| selects(&policy)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
 
 fn entity_not_found(message: String) -> CoreError {
     Error::new(ErrorCode::EntityNotFound, message).into()

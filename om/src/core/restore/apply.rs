@@ -1,6 +1,5 @@
 //! Executes the steps of a restore. A change that is refused is recorded as skipped, and the restore goes on.
 
-use std::convert::identity;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,8 +8,9 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::Op};
 
-use super::change::{Base, Change, Kind, OPEN, is_unchanged, lock_of, without_lock, without_s3_acl};
-use super::directory::{self, Applied, unless_refused};
+use super::change::{Base, Change, Kind, OPEN, is_unchanged, with_meta};
+use super::directory::{self, Applied};
+use super::permitted::Permitted;
 use super::rights::{Checks, Rights};
 use super::sides::{Shape, Side, Sides};
 use super::{Restore, record, without_slash};
@@ -25,7 +25,7 @@ use crate::core::versions::object_lock;
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::deletion::DeletionRow;
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow, LockRow};
+use crate::tables::key::{self, KeyRow, MetaRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
@@ -64,9 +64,9 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
     }
     if let Some(change) = &change {
         let wire = change.to_wire();
-        let checks =
-            Checks { context: (tx.view, tx.settings, tx.stamp.term), restore: &restore, user: user.as_deref(), change };
-        let refused = match attempt(tx, |tx| Applier::new(tx, checks)?.apply()) {
+        let context = (tx.view, tx.settings, tx.stamp.term);
+        let checks = Checks { context, restore: &restore, user: user.as_deref(), change, ignores_modes: false };
+        let refused = match attempt(tx, |tx| apply_permitted(tx, checks)) {
             Ok(refused_part) => {
                 progress.done.add(wire.action(), wire.length);
                 refused_part.map(|error| (RestoreAction::Update, error))
@@ -101,6 +101,20 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
     }
     tx.batch.put(table::PROGRESS, table::key(bucket, id), encode(&progress));
     Ok(empty_response())
+}
+
+/// Makes the parts of a change that its user may make.
+fn apply_permitted(tx: &mut Tx<'_>, checks: Checks<'_>) -> Applied {
+    // A move is checked once its origin's current path is known.
+    if matches!(checks.change.kind, Kind::Move { .. }) {
+        return Applier::new(tx, checks)?.apply();
+    }
+    let Permitted { change, caller, mut refusals } = checks.permitted()?;
+    if let Some(caller) = caller {
+        tx.caller = caller;
+    }
+    refusals.add(Applier::new(tx, Checks { change: &change, ..checks })?.apply()?);
+    Ok(refusals.0)
 }
 
 /// Runs `change` in a transaction of its own, whose effects are added to `tx` only if it succeeds.
@@ -160,12 +174,6 @@ impl<'a, 't> Applier<'a, 't> {
     }
 
     fn apply(mut self) -> Applied {
-        // A move is checked once its origin's current path is known.
-        if !matches!(self.change.kind, Kind::Move { .. })
-            && let Some(caller) = self.checks.all()?
-        {
-            self.tx.caller = caller;
-        }
         match &self.change.kind {
             Kind::Skip { cause, .. } => Err(skipped(cause)),
             Kind::Move { before, .. } => self.move_back(before).map(|()| None),
@@ -176,7 +184,7 @@ impl<'a, 't> Applier<'a, 't> {
             Kind::Update { source, before } if !self.restore.is_versioned() => self.update(source, before),
             Kind::Put { source, before: Some(before) } | Kind::Update { source, before } => {
                 let entry = self.unchanged(before)?;
-                self.put_file(source, &entry.location, Some(&entry.row))
+                self.put_file(source, &entry.location, Some(&entry.row)).map(|()| None)
             }
             Kind::Delete { before } => self.delete(before).map(|()| None),
             Kind::Hide { source, before } => self.hide(source, before.as_ref()).map(|()| None),
@@ -257,7 +265,7 @@ impl<'a, 't> Applier<'a, 't> {
         }
         let location = self.vacant_location()?;
         if !is_directory {
-            return self.put_file(source, &location, None);
+            return self.put_file(source, &location, None).map(|()| None);
         }
         let row = KeyRow { deletion: self.record_copy(source, &location)?, ..self.new_directory(&source.row) };
         self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
@@ -275,48 +283,23 @@ impl<'a, 't> Applier<'a, 't> {
         original::record_copy(self.tx, &self.bucket, (&from, &source.name, self.restore.snapshot()), to)
     }
 
-    fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Applied {
+    fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
         let restore = self.restore;
         let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
         let now_ms = self.tx.stamp.now_ms;
         let meta = object_lock::with_default(&self.bucket, None, now_ms);
         let data = KeyRow { meta, ..self.tx.share_data(restore.bucket_id(), &stored)? };
         self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
-        let mut row =
-            restore.restored(Base::New { row: &data, now_ms }, &restore.with_owner(self.change.index, stored));
-        let mut refused_part = None;
-        if row.meta.as_ref().is_some_and(|meta| meta.s3_acl.is_some()) {
-            refused_part = unless_refused("S3 ACL", self.checks.put_with_lock(&row, None).map(drop))?;
-            row = if refused_part.is_some() { without_s3_acl(row) } else { row };
-        }
-        if let Some(refusal) = unless_refused("lock", self.check_lock(&row, lock_of(&data)))? {
-            row = without_lock(row);
-            refused_part = Some(match refused_part {
-                Some(first) => Error::new(first.code, format!("{}; {}", first.message, refusal.message)),
-                None => refusal,
-            });
-        }
-        if let (Some(refusal), Kind::Update { before, .. }) = (&refused_part, &self.change.kind) {
-            // A new version would only repeat the present one.
-            let rest = if row.meta.as_ref().is_none_or(|it| it.s3_acl.is_none()) { without_s3_acl } else { identity };
-            if !restore.changes_row(&rest(before.clone()), &without_lock(row.clone())) {
-                return Err(refusal.clone().into());
-            }
-        }
+        // Only `source` is limited to what the user may set.
+        let MetaRow { tags, s3_acl, lock, .. } = source.row.meta.clone().unwrap_or_default();
+        let stored = KeyRow { acl: source.row.acl.clone(), ..restore.with_owner(self.change.index, stored) };
+        let stored = with_meta(stored, |meta| MetaRow { tags, s3_acl, lock, ..meta });
+        let row = restore.restored(Base::New { row: &data, now_ms }, &stored);
         let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };
         let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
         let committed = self.tx.put_version(&self.bucket, location, old, row)?;
         self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)?;
-        Ok(refused_part)
-    }
-
-    /// Checks that the user may set the parts of a new version's lock that are in force and exceed the `default`.
-    fn check_lock(&self, row: &KeyRow, default: Option<LockRow>) -> Result<(), CoreError> {
-        let mut lock = lock_of(row).unwrap_or_default();
-        if lock.until_ms <= default.map_or(self.tx.expiry_ms, |default| default.until_ms) {
-            lock = LockRow { legal_hold: lock.legal_hold, ..LockRow::default() };
-        }
-        if lock == LockRow::default() { Ok(()) } else { self.checks.put_with_lock(row, Some(lock)).map(drop) }
+        Ok(())
     }
 
     fn update(&mut self, source: &Side, before: &KeyRow) -> Applied {
@@ -367,7 +350,7 @@ impl<'a, 't> Applier<'a, 't> {
             Some(_) => return Err(skipped("it has entries that were added or skipped during the restore")),
         };
         // Within the restored path, each directory is deleted or hidden by a step of its own.
-        let policy = if self.change.parent.is_left { EmptyDirectoryPolicy::Remove } else { EmptyDirectoryPolicy::Keep };
+        let policy = self.change.parent.lasting.map_or(EmptyDirectoryPolicy::Keep, EmptyDirectoryPolicy::KeepOuter);
         self.tx.handle_empty_ancestors(id, &entry.location.ancestors, policy)?;
         match before.implicit {
             true => Ok(()),

@@ -10,6 +10,7 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 use super::Restore;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
+use crate::tables::acl::AclRow;
 use crate::tables::key::{AttributesRow, KeyRow, LockRow, MetaRow, Pair};
 
 /// A change of one path.
@@ -63,28 +64,30 @@ pub(super) enum Kind {
 
 /// What the directory of a changed path must be. No file may be restored into a directory that a client has put in its
 /// place, because that may admit other users.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Parent {
-    /// The directory before the restore. It is accepted, and so is any with the permissions of `like`.
+    /// The directory before the restore. It is accepted, and so is any with at most the permissions of `like`.
     pub id: Option<DirectoryId>,
     pub like: Option<KeyRow>,
     /// The number of directories that are created above the path if they are still missing.
     pub missing: usize,
     /// Their rows in the source, outermost first. Without these, they get the defaults.
     pub missing_rows: Vec<KeyRow>,
-    /// Whether the path is the restored one itself, and will be vacant. Empty implicit directories above it go too.
-    pub is_left: bool,
+    /// If the path is the restored one itself and will be vacant, the number of directories that the source has above
+    /// it. Those stay. The others go with the path if they are implicit and empty.
+    pub lasting: Option<usize>,
 }
 
 impl Parent {
     pub fn accepts(&self, found: &KeyRow) -> bool {
         let access = |row: &KeyRow| {
             let attributes = row.attributes.clone().unwrap_or_default();
-            (row.owner.clone(), row.acl.clone(), attributes.mode, attributes.group, attributes.extended)
+            (row.owner.clone(), attributes.mode, attributes.group, attributes.extended)
         };
+        let is_like = |like: &KeyRow| access(like) == access(found) && acl_within(&found.acl, &like.acl) == found.acl;
         match (self.id, &self.like) {
             (None, None) => true,
-            (id, like) => id == found.directory_id() || like.as_ref().is_some_and(|like| access(like) == access(found)),
+            (id, like) => id == found.directory_id() || like.as_ref().is_some_and(is_like),
         }
     }
 }
@@ -137,16 +140,26 @@ pub(super) fn lock_of(row: &KeyRow) -> Option<LockRow> {
     row.meta.as_ref()?.lock
 }
 
-pub(super) fn without_lock(row: KeyRow) -> KeyRow {
-    KeyRow { meta: row.meta.and_then(|meta| MetaRow { lock: None, ..meta }.unless_empty()), ..row }
+pub(super) fn with_meta(row: KeyRow, change: impl FnOnce(MetaRow) -> MetaRow) -> KeyRow {
+    KeyRow { meta: change(row.meta.unwrap_or_default()).unless_empty(), ..row }
 }
 
-pub(super) fn without_s3_acl(row: KeyRow) -> KeyRow {
-    KeyRow { meta: row.meta.and_then(|meta| MetaRow { s3_acl: None, ..meta }.unless_empty()), ..row }
+pub(super) fn without_lock(row: KeyRow) -> KeyRow {
+    with_meta(row, |meta| MetaRow { lock: None, ..meta })
+}
+
+/// Returns the native ACL `acl` without the permissions that `limit` does not give.
+pub(super) fn acl_within(acl: &[AclRow], limit: &[AclRow]) -> Vec<AclRow> {
+    let limited = |entry: &AclRow| {
+        let same =
+            limit.iter().filter(|it| (it.kind, &it.name, it.default) == (entry.kind, &entry.name, entry.default));
+        AclRow { rights: entry.rights & same.fold(0, |rights, it| rights | it.rights), ..entry.clone() }
+    };
+    acl.iter().map(limited).filter(|entry| entry.rights != 0).collect()
 }
 
 /// Returns `own` with the parts of the lock `source` that protect more. A restore never weakens a lock.
-fn stronger_lock(own: Option<LockRow>, source: Option<LockRow>) -> Option<LockRow> {
+pub(super) fn stronger_lock(own: Option<LockRow>, source: Option<LockRow>) -> Option<LockRow> {
     let (old, source) = (own.unwrap_or_default(), source.unwrap_or_default());
     let LockRow { mode, until_ms, legal_hold: _ } =
         if source.mode >= old.mode && source.until_ms > old.until_ms { source } else { old };
@@ -184,6 +197,7 @@ impl Restore {
     /// Returns the row that a path has after it is restored from `source`.
     ///
     /// This names every field of a row and must not use `..`, so that a new field does not compile without a decision.
+    /// One that comes from the source, and can change within a version, also belongs in `periods::described`.
     pub(super) fn restored(&self, base: Base<'_>, source: &KeyRow) -> KeyRow {
         // `stored` is the row that describes how the data is stored.
         let (own, stored) = match base {

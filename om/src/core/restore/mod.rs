@@ -13,6 +13,7 @@ pub(crate) mod changed;
 mod confirmed;
 mod directory;
 mod moves;
+mod permitted;
 pub(crate) mod plan;
 pub(crate) mod record;
 pub(crate) mod request;
@@ -27,6 +28,8 @@ mod walk;
 mod attributes_test;
 #[cfg(test)]
 mod model_test;
+#[cfg(test)]
+mod paths_test;
 #[cfg(test)]
 mod restore_test;
 #[cfg(test)]

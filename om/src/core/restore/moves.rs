@@ -29,7 +29,7 @@ pub(super) struct Origin {
     pub side: Side,
     /// Its path below the restored one.
     pub path: Vec<u8>,
-    /// The directories in that path.
+    /// The directories in that path, innermost first.
     pub ancestors: Vec<DirectoryId>,
 }
 
@@ -134,6 +134,27 @@ impl<'a> MovesBack<'a> {
     pub fn origin(&mut self, source: &Side) -> Result<Option<Origin>, CoreError> {
         let parent = if self.sides.restore.has_directories() { parent_of(&source.name)? } else { DirectoryId::ROOT };
         if self.is_kept(parent)? { self.origin_if_kept(source) } else { Ok(None) }
+    }
+
+    /// Returns the directories whose usage loses an entry that leaves the `ancestors` of its [`Origin`]. If one of
+    /// those is moved back, its usage takes the entry to the directories that are above it in the source.
+    pub fn left_by(&mut self, ancestors: Vec<DirectoryId>) -> Result<Vec<DirectoryId>, CoreError> {
+        let Within::Directory(top) = self.within else { return Ok(ancestors) };
+        let Interval { bucket, from, .. } = self.interval;
+        let mut left = Vec::new();
+        for mut directory in ancestors {
+            if self.is_kept(directory)? {
+                while directory != top
+                    && let Some(name) = past::directory_at(self.sides.view, bucket, directory, from)?
+                {
+                    left.push(directory);
+                    directory = parent_of(&name)?;
+                }
+                break;
+            }
+            left.push(directory);
+        }
+        Ok(left)
     }
 
     /// Returns the name that an entry of the bucket has in the source, if it was renamed since.

@@ -10,11 +10,12 @@ use prost::Message;
 
 use super::apply::{Next, Step};
 use super::change::{Change, Kind};
+use super::permitted::Permitted;
 use super::request::{self, Request};
-use super::rights::{self, Checks, Rights, WithoutModes};
+use super::rights::{self, Checks, Rights};
 use super::sides::{Shape, Sides};
 use super::walk::{Event, Walk};
-use super::{Restore, RestoreCommand, changed, record, tally};
+use super::{Restore, RestoreCommand, changed, lossy, record, tally};
 use crate::core::command::Caller;
 use crate::core::queries::list::page_limit;
 use crate::core::{CoreError, NamespaceView, Settings};
@@ -51,6 +52,25 @@ fn page(
     Ok(None)
 }
 
+/// Returns the last change of `walk` as its step will make it, and the cause if that will skip a part of it.
+fn foresee(
+    sides: Sides<'_>,
+    settings: &Settings,
+    user: Option<&dyn Rights>,
+    (walk, change): (&Walk<'_>, Change),
+) -> Result<(Change, Option<Error>), CoreError> {
+    let (context, ignores_modes) = ((sides.view, settings, 0), user.is_some() && !walk.is_settled(&change));
+    match (Checks { context, restore: sides.restore, user, change: &change, ignores_modes }).permitted() {
+        Ok(Permitted { change, refusals, .. }) => Ok((change, refusals.0)),
+        Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
+            let kind = Kind::Skip { action: change.to_wire().action(), cause: error.message };
+            Ok((Change { kind, ..change }, None))
+        }
+        Err(CoreError::Rejected(_)) => Ok((change, None)),
+        Err(stop) => Err(stop),
+    }
+}
+
 /// Returns the next commands of a restore, which must be applied in this order. There are none if it has ended.
 pub(crate) fn next_steps(
     view: &NamespaceView<'_>,
@@ -66,14 +86,31 @@ pub(crate) fn next_steps(
     let pass = progress.pass();
     let mut planned = progress.planned;
     let mut steps = Vec::new();
+    let mut obstacle = None;
     let end = page(sides, progress.position, |walk, change| {
+        let is_move = matches!(change.kind, Kind::Move { .. });
         if pass == Pass::Check {
+            let (change, _) = foresee(sides, settings, user.as_deref(), (walk, change))?;
+            // The pass of the renames runs only if some are planned, and it must report those that it skips.
+            planned.counts.renamed += u64::from(is_move && matches!(change.kind, Kind::Skip { .. }));
+            if restore.row.requires_all
+                && let wire = change.to_wire()
+                && wire.action() != RestoreAction::Unspecified
+                && !wire.cause.is_empty()
+            {
+                let (path, cause) = (lossy(&wire.path), &wire.cause);
+                obstacle = Some(format!("nothing was restored: `{path}` would be skipped: {cause}"));
+                return Ok(false);
+            }
             tally::add(sides, &mut planned, &change, walk.ancestors())?;
-        } else if matches!(change.kind, Kind::Move { .. }) == (pass == Pass::Renames) {
+        } else if is_move == (pass == Pass::Renames) {
             steps.push((Some(change), Next::At(pass, walk.position())));
         }
         Ok(steps.len() < view.limits.restore_steps)
     })?;
+    if let Some(error) = obstacle {
+        return Ok(vec![RestoreCommand::Fail(bucket, id, error)]);
+    }
     let next = match (end, pass) {
         (Some(position), Pass::Check) => Next::Checked(planned, Some(position)),
         (Some(position), _) => Next::At(pass, position),
@@ -143,7 +180,9 @@ fn denial(sides: Sides<'_>, settings: &Settings, user: Option<&dyn Rights>) -> R
     }
     let (mut denial, mut denied) = (None, 0);
     page(sides, Position::default(), |_, change| {
-        match (Checks { context: (sides.view, settings, 0), restore: sides.restore, user, change: &change }).all() {
+        let context = (sides.view, settings, 0);
+        let checks = Checks { context, restore: sides.restore, user, change: &change, ignores_modes: false };
+        match checks.permitted().map(|permitted| permitted.caller) {
             Ok(None) => return Ok(true),
             Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
                 denial.get_or_insert(error);
@@ -192,7 +231,7 @@ pub(crate) fn dry_run(
         Some(cursor) => Some(cursor).filter(|it| restore.has_source_of(&it.confirmation)).ok_or_else(invalid)?,
         None => Cursor {
             until: changed::last_change(view, restore.bucket_id(), u64::MAX)?,
-            confirmation: restore.confirmation(sequence),
+            confirmation: restore.confirmation(sequence, request.as_of_ms),
             ..Cursor::default()
         },
     };
@@ -203,21 +242,18 @@ pub(crate) fn dry_run(
         check_prefixes(sides)?;
     }
     let mut changes = Vec::new();
-    let end = page(sides, position, |walk, mut change| {
-        if let Some(user) = user {
-            // The modes of directories that the restore has yet to bring back cannot be checked.
-            let user = if walk.is_settled(&change) { user } else { &WithoutModes(user) };
-            match (Checks { context: (view, settings, 0), restore: &restore, user: Some(user), change: &change }).all()
-            {
-                Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
-                    change.kind = Kind::Skip { action: change.to_wire().action(), cause: error.message };
-                }
-                Ok(_) | Err(CoreError::Rejected(_)) => {}
-                Err(stop) => return Err(stop),
-            }
-        }
+    let end = page(sides, position, |walk, change| {
+        let (change, refusal) = foresee(sides, settings, user, (walk, change))?;
         tally::add(sides, &mut tally, &change, walk.ancestors())?;
-        changes.extend(Some(change.to_wire()).filter(|change| change.action() != RestoreAction::Unspecified));
+        let wire = change.to_wire();
+        let skipped = |Error { message: cause, .. }| om::RestoreChange {
+            action: RestoreAction::Update.into(),
+            cause,
+            ..wire.clone()
+        };
+        let part = refusal.filter(|_| wire.cause.is_empty()).map(skipped);
+        changes.extend(Some(wire).filter(|change| change.action() != RestoreAction::Unspecified));
+        changes.extend(part);
         Ok(changes.len() < page_limit(limit))
     })?;
     let refusal = match end.is_none().then(|| denial(sides, settings, user)).transpose()? {
@@ -226,7 +262,7 @@ pub(crate) fn dry_run(
         Some(Some(error)) => Some(error.message),
     };
     Ok(om::RestorePlan {
-        source: Some(restore.row.source.clone()),
+        source: Some(restore.row.reported_source(restore.bucket.layout())),
         changes,
         confirmation: confirmation.encode_to_vec().into(),
         counts: Some(tally.counts),

@@ -90,16 +90,37 @@ fn changes_after_the_start_stay_and_are_reported() {
 #[test]
 fn a_quota_refuses_the_restore_before_it_changes_anything() {
     let mut bucket = files("put d/a 1, put d/b 1, put z 1, snap s, rm d/a, rm d/b, put d/c 2, put z 2, allow d 2");
-    let cause = "directory `d/` would use 3 names, which exceeds its quota of 2";
-    assert_eq!(bucket.plan(&from("s", [])).unwrap().refusal, cause);
-    let status = bucket.restore(&from("s", []));
+    let cause = "directory `d/` would use 4 names, which exceeds its quota of 2";
+    let request = from("s", ["d/a", "d/b", "z"].map(path));
+    assert_eq!(bucket.plan(&request).unwrap().refusal, cause);
+    let status = bucket.restore(&request);
     assert_eq!((status.state(), status.error), (RestoreState::Failed, format!("nothing was restored: {cause}")));
     assert_eq!((bucket.listing().as_str(), status.undo_snapshot.as_str()), ("d/ d/c=2 z=2", ""));
 
     // Only the result counts, although `d/a` and `d/b` are created before `d/c` is deleted.
-    assert_eq!(bucket.steps("allow d 3").restore(&from("s", [])).state(), RestoreState::Done);
     bucket.update(BucketChange { quota_names: Some(4), ..BucketChange::default() });
+    assert_eq!(bucket.restore(&from("s", [])).state(), RestoreState::Done);
     assert!(bucket.plan(&from("s", [to("z", "y")])).unwrap().refusal.contains("5 keys and directories"));
+}
+
+#[test]
+fn a_quota_that_the_restore_replaces_does_not_refuse_it() {
+    for quota in [0, 3, 9] {
+        let mut bucket = files(&format!("put d/a 1, put d/b 1, allow d {quota}, snap s, rm d/a, rm d/b, allow d 1"));
+        assert_eq!(bucket.plan(&from("s", [])).unwrap().refusal, "");
+        assert_eq!(bucket.restore(&from("s", [])).state(), RestoreState::Done);
+        assert_eq!(bucket.details()["d/"].metadata.properties.as_ref().unwrap().quota_names, quota);
+    }
+}
+
+#[test]
+fn an_entry_that_leaves_a_moved_directory_does_not_count_toward_its_new_parent() {
+    let before = "mkdir full/d, allow full 2, put other/e/f 1, put other/g 1";
+    let mut bucket = files(before);
+    let listing = bucket.listing();
+    bucket.steps("snap s, mkdir x, mv full/d x/d, mkdir x/d/new, mv other/e x/d/new/e, mv other/g x/d/g");
+    assert_eq!(bucket.plan(&from("s", [])).unwrap().refusal, "");
+    assert_eq!((bucket.restore(&from("s", [])).state(), bucket.listing()), (RestoreState::Done, listing));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::Restore;
-use super::change::{Base, Change, Kind, without_s3_acl};
+use super::change::Change;
 use super::sides::{Place, Side};
 use crate::core::access::{self, Extent, Permissions, Question};
 use crate::core::buckets::admin_quota::QuotaRights;
@@ -25,16 +25,9 @@ use crate::tables::version::VersionId;
 pub(crate) trait Rights: Send + Sync + std::fmt::Debug {
     /// Returns the caller and the required access that `op` would have as a call of hers.
     fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError>;
-}
 
-/// A user's permissions, apart from modes and owners.
-#[derive(Debug)]
-pub(super) struct WithoutModes<'a>(pub &'a dyn Rights);
-
-impl Rights for WithoutModes<'_> {
-    fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError> {
-        self.0.of(view, op).map(|(caller, required)| (Caller { superuser: true, ..caller }, required))
-    }
+    /// Returns the time at which the permissions were read.
+    fn now_ms(&self) -> u64;
 }
 
 /// Returns whether modes and owners do not bind the caller. They do not bind a bucket's owner, who can turn them off
@@ -68,13 +61,14 @@ fn authorize(
     restore: &Restore,
     user: Option<&dyn Rights>,
     op: &Op,
+    ignores_modes: bool,
 ) -> Result<Caller, CoreError> {
     let Some(user) = user else {
         return Ok(Caller { user: restore.row.author.user.clone(), ..Caller::cluster() });
     };
     let (caller, required) = user.of(view, op)?;
     let mut caller = in_restore(caller);
-    caller.superuser |= controls(&caller, &restore.bucket);
+    caller.superuser |= ignores_modes || controls(&caller, &restore.bucket);
     access::require(view, settings, &mut caller, Question { term, ..Question::new(&required, Extent::Limited) })?;
     Ok(caller)
 }
@@ -92,51 +86,34 @@ pub(super) fn authorize_all(
         paths: restore.row.paths.clone(),
         ..Default::default()
     };
-    authorize((view, settings, 0), restore, user, &Op::StartRestore(start))
+    authorize((view, settings, 0), restore, user, &Op::StartRestore(start), false)
 }
 
 /// Checks one change. Each method returns the user as the caller of its last request.
+#[derive(Clone, Copy)]
 pub(super) struct Checks<'a> {
     /// The rows, the settings and the term with which policies are evaluated.
     pub context: (&'a NamespaceView<'a>, &'a Settings, u64),
     pub restore: &'a Restore,
     pub user: Option<&'a dyn Rights>,
     pub change: &'a Change,
+    /// Whether the modes on the way to the path cannot be checked, because the restore has yet to bring them back.
+    pub ignores_modes: bool,
 }
 
-type Checked = Result<Caller, CoreError>;
+pub(super) type Checked = Result<Caller, CoreError>;
 
 impl Checks<'_> {
-    /// Checks the change as it was planned. Returns `None` if it needs no permission.
-    pub fn all(&self) -> Result<Option<Caller>, CoreError> {
-        let checked = match &self.change.kind {
-            Kind::Move { from, .. } => self.rename(from.clone()),
-            // Each of a directory's properties is checked when it is set, and so is its time.
-            Kind::Update { source, before } if !self.restore.changes_row(before, &source.row) => return Ok(None),
-            Kind::Update { source, before } if !self.restore.is_versioned() => {
-                let restored = self.restore.restored(Base::Kept { row: before, sequence: 0 }, &source.row);
-                self.read(source).and_then(|()| self.update(before, &restored))
-            }
-            Kind::Put { source, .. } | Kind::Update { source, .. } => {
-                self.read(source).and_then(|()| self.put(&source.row))
-            }
-            Kind::Delete { .. } => self.delete(),
-            Kind::Hide { before: Some(before), .. } if !before.implicit => self.delete(),
-            Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => return Ok(None),
-        };
-        checked.map(Some)
-    }
-
     fn bucket(&self) -> Option<om::BucketAddress> {
         Some(self.restore.address.to_wire())
     }
 
-    fn check(&self, op: &Op) -> Checked {
-        authorize(self.context, self.restore, self.user, op)
+    pub fn check(&self, op: &Op) -> Checked {
+        authorize(self.context, self.restore, self.user, op, self.ignores_modes)
     }
 
     /// Checks that the user may read a file of the source. The walk has checked the directories.
-    fn read(&self, source: &Side) -> Result<(), CoreError> {
+    pub fn read(&self, source: &Side) -> Result<(), CoreError> {
         let Self { restore, change, .. } = self;
         let Some(path) = restore.row.paths.get(change.index) else {
             return Err(Error::internal("no such path").into());
@@ -162,16 +139,6 @@ impl Checks<'_> {
         self.check(&Op::LookupKey(lookup)).map(drop)
     }
 
-    /// Checks that the user may create or overwrite the path with `row`. A file can return without its S3 ACL.
-    fn put(&self, row: &KeyRow) -> Checked {
-        match self.put_with_lock(row, None) {
-            Err(CoreError::Rejected(_)) if !row.is_directory() => {
-                self.put_with_lock(&without_s3_acl(row.clone()), None)
-            }
-            checked => checked,
-        }
-    }
-
     /// Checks a request that writes all of `row` to the path, and also sets `lock`.
     pub fn put_with_lock(&self, row: &KeyRow, lock: Option<LockRow>) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
@@ -182,7 +149,7 @@ impl Checks<'_> {
         self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() }))
     }
 
-    fn delete(&self) -> Checked {
+    pub fn delete(&self) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         self.check(&Op::DeleteKey(om::DeleteKey { bucket, key, ..Default::default() }))
     }
@@ -209,29 +176,33 @@ impl Checks<'_> {
         QuotaRights::on_directories(view, &caller, &self.restore.address, &self.restore.bucket)
     }
 
+    /// Returns the request that gives the path the tags of `row`.
+    pub fn set_tags(&self, row: &KeyRow) -> Op {
+        let (bucket, key, tags) = (self.bucket(), self.change.path.clone(), row.object_meta(true).tags);
+        Op::SetTags(om::SetTags { bucket, key, tags, ..Default::default() })
+    }
+
+    /// Returns the request that gives the path the S3 ACL of `row`.
+    pub fn set_s3_acl(&self, row: &KeyRow) -> Op {
+        let (bucket, key, acl) = (self.bucket(), self.change.path.clone(), row.object_meta(true).acl);
+        Op::SetS3Acl(om::SetS3Acl { bucket, key, acl, ..Default::default() })
+    }
+
+    /// Returns a request that changes the path's native ACL.
+    pub fn change_acl(&self) -> Op {
+        let om::BucketAddress { volume, bucket } = self.restore.address.to_wire();
+        let object = Some(om::AclObject { volume, bucket, key: self.change.path.clone(), prefix: false });
+        Op::ChangeAcl(om::ChangeAcl { object, ..Default::default() })
+    }
+
     /// Checks that the user may change the path's metadata from `old` to `new`.
-    fn update(&self, old: &KeyRow, new: &KeyRow) -> Checked {
+    pub fn update(&self, old: &KeyRow, new: &KeyRow) -> Checked {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         let (was, is) = (old.object_meta(true), new.object_meta(true));
         let mut ops = Vec::new();
-        if was.tags != is.tags {
-            let tags = is.tags.clone();
-            ops.push(Op::SetTags(om::SetTags { bucket: bucket.clone(), key: key.clone(), tags, ..Default::default() }));
-        }
-        if was.acl != is.acl {
-            let acl = is.acl.clone();
-            ops.push(Op::SetS3Acl(om::SetS3Acl {
-                bucket: bucket.clone(),
-                key: key.clone(),
-                acl,
-                ..Default::default()
-            }));
-        }
-        if old.acl != new.acl {
-            let om::BucketAddress { volume, bucket } = self.restore.address.to_wire();
-            let object = Some(om::AclObject { volume, bucket, key: key.clone(), prefix: false });
-            ops.push(Op::ChangeAcl(om::ChangeAcl { object, ..Default::default() }));
-        }
+        ops.extend((was.tags != is.tags).then(|| self.set_tags(new)));
+        ops.extend((was.acl != is.acl).then(|| self.set_s3_acl(new)));
+        ops.extend((old.acl != new.acl).then(|| self.change_acl()));
         let storage = |row: &KeyRow| {
             let attributes = row.attributes.clone().unwrap_or_default();
             (row.target_replication, attributes.storage_policy, attributes.erasure_coding, attributes.replicas)

@@ -4,16 +4,20 @@
 //!
 //! Shared blocks take no new space, so they count only toward the quotas of directories that their source is not in,
 //! as they would for a move. Inline values are copied, and count toward all quotas.
+//!
+//! A directory's quota that the restore replaces refuses nothing, like that of a directory which the restore creates.
 
 use ozone_common::id::DirectoryId;
 use ozone_common::{Error, ErrorCode};
 
 use super::change::{Change, Kind};
+use super::directory::quotas;
 use super::sides::Sides;
 use super::{Restore, without_slash};
 use crate::core::CoreError;
 use crate::core::buckets::quota::{self, BucketQuota, Margin};
 use crate::tables::key::KeyRow;
+use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot_restore::{Growth, Tally};
 use crate::tables::usage::{self, UsageRow};
 
@@ -55,6 +59,16 @@ fn new_ancestors(restore: &Restore, change: &Change) -> usize {
     change.parent.missing.min(common_depth(path, path) - earlier.max().unwrap_or(0))
 }
 
+/// Returns the quotas that still apply if a restore changes a directory's `present` ones: the parts that it keeps.
+fn lasting_quotas(present: &PropertiesRow, restored: &PropertiesRow) -> PropertiesRow {
+    let [quota_bytes, quota_names] = [0, 1].map(|index| {
+        let [(old, old_limit), (new, new_limit)] = [quotas(present)[index], quotas(restored)[index]];
+        let limit = Some(old_limit.unwrap_or(old)).filter(|limit| *limit == new_limit.unwrap_or(new));
+        if old == new { old } else { limit.unwrap_or(0) }
+    });
+    PropertiesRow { quota_bytes, quota_names, ..PropertiesRow::default() }
+}
+
 /// Adds a change. It is below the directories `above`, and a move starts below `origin`.
 pub(super) fn add(
     sides: Sides<'_>,
@@ -67,6 +81,13 @@ pub(super) fn add(
         return Ok(());
     }
     tally.counts.add(wire.action(), wire.length);
+    if let Kind::Update { source, before } = &change.kind
+        && let Some((present, restored)) = before.properties.as_deref().zip(source.row.properties.as_deref())
+        && quotas(present) != quotas(restored)
+        && (present.quota_bytes != 0 || present.quota_names != 0)
+    {
+        tally.quotas.insert(before.directory, lasting_quotas(present, restored));
+    }
     let growth = match &change.kind {
         Kind::Put { source, before } => {
             let ancestors = Growth { names: new_ancestors(sides.restore, change) as i64, bytes: 0 };
@@ -97,18 +118,20 @@ pub(super) fn add(
     };
     let elsewhere = sides.restore.row.paths.get(change.index).filter(|path| !path.to.is_empty());
     let above_source = elsewhere.map_or(usize::MAX, |path| common_depth(&path.path, &path.to));
-    let entered = above.into_iter().enumerate().map(|(depth, directory)| {
+    // A move changes nothing in the directories that are above both of its places.
+    let is_passed = |directory: &DirectoryId| is_move && above.contains(directory) && origin.contains(directory);
+    let entered = above.iter().copied().enumerate().map(|(depth, directory)| {
         (directory, growth.plus(Growth { names: 0, bytes: if depth < above_source { -shared } else { 0 } }))
     });
-    let left = origin.into_iter().filter(|_| is_move).map(|directory| (directory, growth.negated()));
-    for (directory, growth) in entered.chain(left) {
+    let left = origin.iter().copied().filter(|_| is_move).map(|directory| (directory, growth.negated()));
+    for (directory, growth) in entered.chain(left).filter(|(directory, _)| !is_passed(directory)) {
         let used = usage::get(sides.view, sides.restore.bucket_id(), directory)?;
         if used.quota_bytes != 0 || used.quota_names != 0 {
             let sum = tally.directories.entry(directory.get()).or_default();
             *sum = sum.plus(growth);
         }
     }
-    if tally.directories.len() > QUOTAS_MAX {
+    if tally.directories.len().max(tally.quotas.len()) > QUOTAS_MAX {
         let text = format!("more than {QUOTAS_MAX} directories with a quota would change; restore fewer at once");
         return Err(Error::new(ErrorCode::TooLarge, text).into());
     }
@@ -126,7 +149,10 @@ pub(super) fn refusal(sides: Sides<'_>, tally: &Tally) -> Result<Option<String>,
         let limits = BucketQuota::new(restore.address.volume.as_str(), &restore.bucket);
         limits.check(view, &used, &tally.bucket.applied_to(&used), margin)?;
         for (&directory, growth) in tally.directories.iter().take(QUOTAS_MAX) {
-            let used = usage::get(view, id, DirectoryId(directory))?;
+            let mut used = usage::get(view, id, DirectoryId(directory))?;
+            if let Some(lasting) = tally.quotas.get(&directory) {
+                (used.quota_bytes, used.quota_names) = (lasting.quota_bytes, lasting.quota_names);
+            }
             match quota::check_directory(view, (id, DirectoryId(directory)), &used, &growth.applied_to(&used), margin) {
                 // The sums of a dry run come from its client, who must not learn the path of any directory from them.
                 Err(CoreError::Rejected(error)) if permissions.is_some() => {

@@ -135,25 +135,34 @@ impl Snapshottable {
     }
 }
 
+/// Checks that snapshots of the directory at `path` can be allowed, or else disallowed.
+pub(crate) fn check_snapshottable(
+    view: &NamespaceView<'_>,
+    scope: Scope,
+    path: &KeyName,
+    is_allowed: bool,
+) -> Result<(), CoreError> {
+    if !is_allowed && scope.has_snapshots(view)? {
+        let text = format!("directory `{path}` has snapshots; delete them first");
+        return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
+    }
+    // An entry `.snapshot` that was created before the name was reserved would become hidden.
+    for is_directory in [true, false] {
+        let name = child_row_name(scope.directory, b".snapshot", is_directory);
+        if is_allowed && key::get(view, scope.bucket, &name)?.is_some() {
+            let text = format!("directory `{path}` has an entry with the reserved name `.snapshot`; rename it first");
+            return Err(Error::new(ErrorCode::InvalidPath, text).into());
+        }
+    }
+    Ok(())
+}
+
 impl Tx<'_> {
     /// Allows or disallows snapshots of a directory.
     pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), CoreError> {
+        check_snapshottable(self.view, scope, path, is_allowed)?;
         if !is_allowed {
-            if scope.has_snapshots(self.view)? {
-                let text = format!("directory `{path}` has snapshots; delete them first");
-                return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
-            }
             return self.clear_snapshottable(scope.bucket, scope.directory);
-        }
-        // An entry `.snapshot` that was created before the name was reserved would become hidden.
-        for is_directory in [true, false] {
-            if key::get(self.view, scope.bucket, &child_row_name(scope.directory, b".snapshot", is_directory))?
-                .is_some()
-            {
-                let text =
-                    format!("directory `{path}` has an entry with the reserved name `.snapshot`; rename it first");
-                return Err(Error::new(ErrorCode::InvalidPath, text).into());
-            }
         }
         self.batch.put(SNAPSHOTTABLE, scope.prefix(), Bytes::new());
         Ok(())

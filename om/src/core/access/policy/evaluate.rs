@@ -237,6 +237,26 @@ impl<'a> Evaluator<'a> {
         )
     }
 
+    /// Returns whether `selects` accepts a policy of the caller, the session or the bucket.
+    pub fn any_policy(&self, selects: fn(&Policy) -> bool) -> bool {
+        self.rules().policies().any(selects)
+    }
+
+    /// Decides the tags or the ACL of a new object, as the S3 gateway does. The object that it replaces has no say.
+    fn decide_on_new_object(&self, (action, target): &Need, access: &BucketAccess) -> Result<Verdict, CoreError> {
+        if self.is_on_originals {
+            return Ok(Verdict::Allowed);
+        }
+        let (rules, has_acls) = (self.rules(), access.rules("").ownership.acls_enabled());
+        Ok(match (self.decide(*action, Query::key(target.path(), None))?, target) {
+            (Verdict::Undecided, Target::NewAcl(_, acl)) if rules.write_includes(acl) => Verdict::Allowed,
+            // The writer will not own the object, and its ACL takes effect once the bucket enables ACLs.
+            (Verdict::Undecided, Target::NewAcl(..)) if !has_acls => Verdict::Unmatched,
+            (Verdict::Undecided, Target::NewTags(_)) if has_acls => Verdict::Allowed,
+            (verdict, _) => verdict,
+        })
+    }
+
     /// Evaluates one action. Fails if the public access block forbids it, or if it covers a tree that cannot be evaluated.
     pub fn evaluate(&self, need: &Need) -> Result<Verdict, CoreError> {
         let action = need.0;
@@ -260,6 +280,8 @@ impl<'a> Evaluator<'a> {
                 let owner = row.transpose()?.flatten().map(|row| row.owner);
                 self.decide(action, Query { owner: owner.as_deref(), ..Query::key(name, None) })
             }
+            Target::NewTags(_) | Target::NewAcl(..) => self.decide_on_new_object(need, access),
+            Target::Owned(name, owner) => self.decide(action, Query { owner: Some(owner), ..Query::key(name, None) }),
             // Without policies and S3 ACLs, the decision is the same for every path, so no row is read.
             _ if self.rules().policies().next().is_none() && !access.rules("").ownership.acls_enabled() => {
                 self.decide(action, Query::default())

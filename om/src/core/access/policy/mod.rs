@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{Action, ServiceAction, Verdict};
+use ozone_iam::{Action, Policy, ServiceAction, Verdict};
 
 pub(crate) use self::bucket_cache::BucketRulesCache;
 pub use self::context::Change;
@@ -176,6 +176,30 @@ impl Policies {
         Ok(verdict == Verdict::Allowed || check.refusal(verdict).is_none() && has_other_grant()?)
     }
 
+    /// Returns whether the rules would allow the request if its key had an object of `owner`, without an ACL or tags.
+    pub(crate) fn allow_on_object_of(
+        &self,
+        view: &NamespaceView<'_>,
+        term: u64,
+        owner: &str,
+    ) -> Result<bool, CoreError> {
+        let Some(check) = &self.0 else { return Ok(false) };
+        let Some(evaluator) = check.evaluator(view, term)? else { return Ok(false) };
+        let owned = |target: &Target| Target::Owned(Bytes::copy_from_slice(target.path()), owner.to_owned());
+        check.decide(&evaluator, &Vec::from_iter(check.needs.grants.iter().map(|(action, it)| (*action, owned(it)))))
+    }
+
+    /// Returns whether `selects` accepts a policy of the caller, the session or the bucket.
+    pub(crate) fn any(
+        &self,
+        view: &NamespaceView<'_>,
+        term: u64,
+        selects: fn(&Policy) -> bool,
+    ) -> Result<bool, CoreError> {
+        let Some(check) = &self.0 else { return Ok(false) };
+        Ok(check.evaluator(view, term)?.is_some_and(|evaluator| evaluator.any_policy(selects)))
+    }
+
     /// Returns whether an S3 gateway evaluates the rules, and so also withholds what they do not allow.
     pub(super) fn are_at_gateway(&self) -> bool {
         self.0.as_ref().is_none_or(|check| check.standard == Standard::OriginalsOnly)
@@ -256,7 +280,9 @@ impl Check {
             }
         }
         let allows = self.decide(evaluator, &self.needs.grants)?;
-        match self.needs.grants.iter().find(|(action, _)| !allows && evaluator.needs_allow(*action)) {
+        // A writer who tags her own data decides only who may read that.
+        let mut changes = self.needs.grants.iter().filter(|(_, target)| !matches!(target, Target::NewTags(_)));
+        match changes.find(|(action, _)| !allows && evaluator.needs_allow(*action)) {
             Some(need) => {
                 Err(evaluator.refuse(need, "a policy tests the tags, and no policy allows changing them").into())
             }

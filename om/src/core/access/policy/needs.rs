@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ozone_common::Error;
 use ozone_common::limits::PATH_LENGTH_MAX;
-use ozone_iam::Action;
+use ozone_iam::{Acl, Action};
 
 use super::context::Change;
 use crate::core::command::Address;
@@ -42,6 +42,12 @@ pub enum Target {
     Upload(Bytes, String),
     /// The open file with this lease.
     Lease(u64),
+    /// The tags of the object that the request creates at this key.
+    NewTags(Bytes),
+    /// The ACL of that object.
+    NewAcl(Bytes, Acl),
+    /// An object that this user will own at this key.
+    Owned(Bytes, String),
     /// A new ACL that is public.
     PublicAcl,
     /// A new bucket policy, which may be public.
@@ -55,6 +61,9 @@ impl Target {
             Self::Listing(path, _)
             | Self::Key(path, _)
             | Self::Upload(path, _)
+            | Self::NewTags(path)
+            | Self::NewAcl(path, _)
+            | Self::Owned(path, _)
             | Self::MovedTree(_, path)
             | Self::Changes(path)
             | Self::Prefix(path)

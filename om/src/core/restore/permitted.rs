@@ -1,0 +1,290 @@
+//! Reduces a change to the parts that the restore's user may make. The steps and the dry run both use the result.
+//!
+//! A new row can have another owner than the user, so her permission to write the path does not cover its tags and
+//! ACLs. She must be able to set them on that row.
+
+use std::sync::Arc;
+
+use ozone_common::acl::Right;
+use ozone_common::id::DirectoryId;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::acl_from_om;
+use ozone_proto::om::v1::om_request::Op;
+
+use super::change::{Base, Change, Kind, Parent, acl_within, lock_of, stronger_lock, with_meta, without_lock};
+use super::directory::quotas;
+use super::rights::{Checked, Checks, Rights, controls};
+use crate::core::CoreError;
+use crate::core::access::native;
+use crate::core::buckets::controls::effective_owner;
+use crate::core::command::Caller;
+use crate::core::directories::path::{self, Directory, Path};
+use crate::core::directories::tree::find_file_or_directory;
+use crate::core::identity::acl::{for_new_directory, for_new_key, owner_of};
+use crate::core::identity::policy::any_attached;
+use crate::core::snapshots::snapshottable::check_snapshottable;
+use crate::core::versions::object_lock;
+use crate::tables::key::{KeyRow, LockRow, MetaRow};
+use crate::tables::past::PropertiesRow;
+use crate::tables::snapshot::Scope;
+use crate::tables::usage;
+
+/// The causes for which parts of a change are skipped, joined into one error.
+#[derive(Default)]
+pub(super) struct Refusals(pub Option<Error>);
+
+impl Refusals {
+    pub fn add(&mut self, cause: Option<Error>) {
+        let join = |first: Error, next: Error| Error::new(first.code, format!("{}; {}", first.message, next.message));
+        self.0 = self.0.take().into_iter().chain(cause).reduce(join);
+    }
+
+    /// Returns whether the `check` of a part has passed, and otherwise adds its cause. `part` includes its verb.
+    pub fn allows(&mut self, part: &str, check: Result<(), CoreError>) -> Result<bool, CoreError> {
+        let Err(CoreError::Rejected(error)) = check else { return check.map(|()| true) };
+        self.add(Some(Error::new(error.code, format!("its {part} not restored: {}", error.message))));
+        Ok(false)
+    }
+}
+
+/// A change as its user may make it.
+pub(super) struct Permitted {
+    pub change: Change,
+    /// The user as the caller of the change's last request, or `None` if it needs no permission.
+    pub caller: Option<Caller>,
+    pub refusals: Refusals,
+}
+
+impl Checks<'_> {
+    /// Checks the change as it was planned, and removes the parts that are refused. Fails if the rest is refused too.
+    pub fn permitted(&self) -> Result<Permitted, CoreError> {
+        let Self { context: (view, ..), restore, .. } = *self;
+        let (mut change, mut refusals) = (self.change.clone(), Refusals::default());
+        let caller = match &mut change.kind {
+            Kind::Move { from, .. } => Some(self.rename(from.clone())?),
+            Kind::Update { source, before } if !restore.is_versioned() => {
+                self.limit_properties(&mut source.row, before.directory_id(), &mut refusals)?;
+                let restored = || restore.restored(Base::Kept { row: before, sequence: 0 }, &source.row);
+                let check = || self.read(source).and_then(|()| self.update(before, &restored()));
+                restore.changes_row(before, &source.row).then(check).transpose()?
+            }
+            Kind::Update { source, before } => {
+                self.read(source)?;
+                Some(self.limit_new_row(&mut source.row, Some(before), &mut refusals)?)
+            }
+            Kind::Put { source, before } => {
+                self.read(source)?;
+                let caller = self.limit_new_row(&mut source.row, before.as_ref(), &mut refusals)?;
+                if source.row.properties.is_some() {
+                    let found = find_file_or_directory(view, &restore.bucket, &change.path, None)?;
+                    self.limit_properties(&mut source.row, found.and_then(|it| it.row.directory_id()), &mut refusals)?;
+                }
+                self.limit_ancestors(&mut change.parent, &mut refusals)?;
+                Some(caller)
+            }
+            Kind::Delete { .. } => Some(self.delete()?),
+            Kind::Hide { before: Some(before), .. } if !before.implicit => Some(self.delete()?),
+            // A directory's time is checked when it is set, because that depends on the restore of its entries.
+            Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => None,
+        };
+        if let Kind::Update { source, before } = &change.kind
+            && let Some(refusal) = refusals.0.take_if(|_| !restore.needs_update(before, &source.row))
+        {
+            change.kind = Kind::Skip { action: change.to_wire().action(), cause: refusal.message };
+        }
+        Ok(Permitted { change, caller, refusals })
+    }
+
+    /// Limits the `row` that replaces `before`, and checks that the user may write the rest.
+    fn limit_new_row(&self, row: &mut KeyRow, before: Option<&KeyRow>, refusals: &mut Refusals) -> Checked {
+        let Some(user) = self.user else { return self.put_with_lock(row, None) };
+        // A new version of the present data keeps what the user may not change.
+        let is_update = matches!(self.change.kind, Kind::Update { .. });
+        let kept = before.filter(|_| is_update).and_then(|it| it.meta.clone()).unwrap_or_default();
+        self.limit_access(user, row, (before, &kept), refusals)?;
+
+        // Conditions can require the tags and the ACL, so the request omits them only if it is refused with them.
+        let mut request = row.clone();
+        let caller = match self.put_with_lock(&request, None) {
+            Err(CoreError::Rejected(error)) if row.meta.is_some() => {
+                let MetaRow { tags, s3_acl, .. } = row.meta.clone().unwrap_or_default();
+                let tags = if tags == kept.tags { Vec::new() } else { tags };
+                request = with_meta(request, |meta| MetaRow { tags, s3_acl: None, ..meta });
+                let caller = self.put_with_lock(&request, None)?;
+                if s3_acl != kept.s3_acl && self.is_shared_by_s3_acl(row) {
+                    refusals.allows("S3 ACL was", Err(error.into()))?;
+                    *row = with_meta(row.clone(), |meta| MetaRow { s3_acl: kept.s3_acl.clone(), ..meta });
+                }
+                caller
+            }
+            checked => checked?,
+        };
+        if !refusals.allows("lock was", self.check_lock(&request, user.now_ms()))? {
+            *row = without_lock(row.clone());
+        }
+        Ok(caller)
+    }
+
+    /// Limits the ACLs and the tags of a new row. An S3 ACL or tags that are refused become those of `kept`.
+    fn limit_access(
+        &self,
+        user: &dyn Rights,
+        row: &mut KeyRow,
+        (before, kept): (Option<&KeyRow>, &MetaRow),
+        refusals: &mut Refusals,
+    ) -> Result<(), CoreError> {
+        let (view, bucket) = (self.context.0, &self.restore.bucket);
+        if !row.acl.is_empty() {
+            // An entry gives nobody new access if the path has it now, or if an upload would inherit it.
+            let ancestors = self.existing_ancestors()?;
+            let mut held = match row.is_directory() {
+                true => for_new_directory(view, bucket, &ancestors)?,
+                false => for_new_key(view, bucket, &ancestors, &self.change.path)?,
+            };
+            held.extend(before.into_iter().flat_map(|before| before.acl.iter().cloned()));
+            let limited = KeyRow { acl: acl_within(&row.acl, &held), ..row.clone() };
+            if limited.acl != row.acl
+                && !refusals.allows("native ACL was", self.check_sharing(user, &self.change_acl(), &limited))?
+            {
+                *row = limited;
+            }
+        }
+        let MetaRow { tags, s3_acl, .. } = row.meta.clone().unwrap_or_default();
+        if s3_acl != kept.s3_acl
+            && self.is_shared_by_s3_acl(row)
+            && !refusals.allows("S3 ACL was", self.check_sharing(user, &self.set_s3_acl(row), row))?
+        {
+            *row = with_meta(row.clone(), |meta| MetaRow { s3_acl: kept.s3_acl.clone(), ..meta });
+        }
+        if tags != kept.tags && !refusals.allows("tags were", self.check_tags(user, row))? {
+            if !matches!(self.change.kind, Kind::Update { .. }) && self.restricts_by_tags(user, row)? {
+                let text = "the user may not set its tags, and a policy restricts access by tags";
+                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            }
+            *row = with_meta(row.clone(), |meta| MetaRow { tags: kept.tags.clone(), ..meta });
+        }
+        Ok(())
+    }
+
+    fn existing_ancestors(&self) -> Result<Vec<Arc<Directory>>, CoreError> {
+        if !self.restore.has_directories() {
+            return Ok(Vec::new());
+        }
+        let parts = Path::parse(&self.change.path)?.ancestors;
+        path::resolve_directories(self.context.0, &self.restore.bucket, &parts, None)
+    }
+
+    /// Limits the rows of the directories that are created above the path.
+    fn limit_ancestors(&self, parent: &mut Arc<Parent>, refusals: &mut Refusals) -> Result<(), CoreError> {
+        let Some(user) = self.user.filter(|_| !parent.missing_rows.is_empty()) else { return Ok(()) };
+        let path = &self.change.path;
+        let ends = Vec::from_iter((1..path.len()).filter(|end| path[end - 1] == b'/'));
+        let missing = ends.get(self.existing_ancestors()?.len()..).unwrap_or_default();
+        for (end, row) in missing.iter().rev().zip(Arc::make_mut(parent).missing_rows.iter_mut().rev()) {
+            let (change, mut own) = (Change { path: path.slice(..*end), ..self.change.clone() }, Refusals::default());
+            Checks { change: &change, ..*self }.limit_access(user, row, (None, &MetaRow::default()), &mut own)?;
+            let name = super::lossy(&change.path);
+            refusals.add(own.0.map(|it| Error::new(it.code, format!("directory `{name}`: {}", it.message))));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the row's S3 ACL names anybody but its owner and the bucket's.
+    fn is_shared_by_s3_acl(&self, row: &KeyRow) -> bool {
+        let owners = [owner_of(row, &self.restore.bucket), self.restore.bucket.owner.as_str()];
+        let acl = row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref());
+        acl.is_some_and(|acl| !acl_from_om(acl).names_only(|name| owners.contains(&name)))
+    }
+
+    /// Checks that the user could change an ACL with `op`, if the path had `row`.
+    fn check_sharing(&self, user: &dyn Rights, op: &Op, row: &KeyRow) -> Result<(), CoreError> {
+        let ((view, settings, term), bucket) = (self.context, &self.restore.bucket);
+        let ((caller, required), owner) = (user.of(view, op)?, effective_owner(view, bucket, row)?);
+        let is_owner = controls(&caller, bucket) || caller.is(owner);
+        let has_mode = bucket.posix_permissions && row.has_mode();
+        if (is_owner || !has_mode) && caller.policies.allow_on_object_of(view, term, owner)? {
+            return Ok(());
+        }
+        // This decides by the path's present entry, or by none. Only `row` has the owner and the ACL that will count.
+        self.check(op)?;
+        let is_open = bucket.ranger.is_some() || !settings.enforces_acls(&caller) && !bucket.posix_permissions;
+        if is_owner || is_open && !has_mode {
+            return Ok(());
+        }
+        for required in &required {
+            let is_allowed = match native::reach_bucket(view, &caller, required, true)?.filter(|_| !has_mode) {
+                Some(it) => it.is_owned_by(&caller) || it.entry_allows(view, &caller, row, Right::WriteAcl)?,
+                None => false,
+            };
+            if !is_allowed {
+                return Err(native::denied(&caller, Right::WriteAcl, &required.target));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the user could set the tags of `row`, if the path had that row.
+    fn check_tags(&self, user: &dyn Rights, row: &KeyRow) -> Result<(), CoreError> {
+        let ((view, _, term), op) = (self.context, self.set_tags(row));
+        let (policies, owner) = (user.of(view, &op)?.0.policies, effective_owner(view, &self.restore.bucket, row)?);
+        // Otherwise S3's rules can allow it only because the user owns the present object.
+        if policies.allow_on_object_of(view, term, owner)? || !self.check(&op)?.policy_allows {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::PermissionDenied, "no policy allows tagging another user's object").into())
+    }
+
+    /// Returns whether any user may gain access to an object that loses its tags.
+    fn restricts_by_tags(&self, user: &dyn Rights, row: &KeyRow) -> Result<bool, CoreError> {
+        let (view, _, term) = self.context;
+        let restricts = ozone_iam::Policy::restricts_by_tags;
+        Ok(user.of(view, &self.set_tags(row))?.0.policies.any(view, term, restricts)? || any_attached(view, restricts)?)
+    }
+
+    /// Checks that the user may set the parts of a new version's lock that are in force and exceed the default.
+    fn check_lock(&self, row: &KeyRow, now_ms: u64) -> Result<(), CoreError> {
+        let default = object_lock::with_default(&self.restore.bucket, None, now_ms).and_then(|meta| meta.lock);
+        let mut lock = stronger_lock(default, lock_of(row)).unwrap_or_default();
+        if lock.until_ms <= default.map_or(now_ms, |default| default.until_ms) {
+            lock = LockRow { legal_hold: lock.legal_hold, ..LockRow::default() };
+        }
+        if lock == LockRow::default() { Ok(()) } else { self.put_with_lock(row, Some(lock)).map(drop) }
+    }
+
+    /// Limits the properties that `source` gives to `directory`, or else to a new one.
+    fn limit_properties(
+        &self,
+        source: &mut KeyRow,
+        directory: Option<DirectoryId>,
+        refusals: &mut Refusals,
+    ) -> Result<(), CoreError> {
+        let Some(wanted) = source.properties.as_deref_mut() else { return Ok(()) };
+        let (view, bucket) = (self.context.0, self.restore.bucket_id());
+        let present = match directory {
+            Some(directory) => PropertiesRow::read(view, bucket, directory, &usage::get(view, bucket, directory)?)?,
+            // A quota only limits a directory, so anybody who may bring the directory back brings that back too.
+            None => PropertiesRow { is_snapshottable: false, ..*wanted },
+        };
+        if quotas(&present) != quotas(wanted) && !refusals.allows("quota was", self.check_quotas(&present, wanted))? {
+            *wanted = PropertiesRow { is_snapshottable: wanted.is_snapshottable, ..present };
+        }
+        if present.is_snapshottable != wanted.is_snapshottable {
+            let (path, is_allowed) = (KeyName::new(self.change.path.clone())?, wanted.is_snapshottable);
+            let check = |directory| check_snapshottable(view, Scope { bucket, directory }, &path, is_allowed);
+            let checked = self.update_directory().and_then(|_| directory.map_or(Ok(()), check));
+            if !refusals.allows("permission to have snapshots was", checked)? {
+                wanted.is_snapshottable = present.is_snapshottable;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_quotas(&self, present: &PropertiesRow, wanted: &PropertiesRow) -> Result<(), CoreError> {
+        let set_by_admin = |row| quotas(row).map(|(quota, limit)| limit.unwrap_or(quota));
+        if !self.update_directory()?.is_admin && set_by_admin(present) != set_by_admin(wanted) {
+            return Err(Error::new(ErrorCode::PermissionDenied, "only an admin may change an admin's quota").into());
+        }
+        Ok(())
+    }
+}
