@@ -328,6 +328,11 @@ impl<'a> Item<'a> {
     async fn changes(self) -> Result<Vec<(&'static str, String)>> {
         let original = Metadata(self.original(Method::HEAD).fetch().await?.into_parts().0.headers);
         let copy = Metadata(self.duplicate(Method::HEAD).fetch().await?.into_parts().0.headers);
+        // Each site encrypts its older objects by its own default, which must not hold back a copy's tags and lock.
+        let is_import = self.copier.destination == Destination::Import;
+        if is_import && original.encryption().is_some() && copy.encryption().is_none() {
+            return Err(Error::invalid("the copy differs in x-amz-server-side-encryption"));
+        }
         if let Some(name) = original.immutable_difference(&copy, self.version.copy_id.is_some() || self.is_foreign())? {
             return Err(Error::invalid(format_args!("the copy differs in {name}")));
         }

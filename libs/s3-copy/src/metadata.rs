@@ -206,11 +206,8 @@ impl Metadata {
     }
 
     /// Returns the name of a header in which `copy` differs, and which S3 cannot change. Another store may reformat
-    /// the metadata, so only its encryption counts.
+    /// the metadata, so nothing counts there.
     pub fn immutable_difference(&self, copy: &Self, is_foreign: bool) -> Result<Option<String>> {
-        if self.encryption().is_some() && copy.encryption().is_none() {
-            return Ok(Some(ENCRYPTION.to_owned()));
-        }
         let (own, other) = (self.stored()?, copy.stored()?);
         let differing =
             own.keys().chain(other.keys()).find(|name| shown(&own, name.as_str()) != shown(&other, name.as_str()));

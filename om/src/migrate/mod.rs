@@ -178,6 +178,12 @@ pub(crate) fn admit_definition(layout: u32, definition: &Definition) -> Result<(
     if layout < LAYOUT && has_new_form() {
         return require_finalized(layout, &format!("on the replica, {NEW_POLICY_FORM}"));
     }
+    // The replica would drop the author, and then take the difference for a change of its own.
+    if let Some(Value::Bucket(new)) = &definition.value
+        && new.settings.iter().any(|it| it.kind() == SettingKind::Encryption && it.author.is_some())
+    {
+        require_finalized(layout, "on the replica, a default encryption with a KMS key")?;
+    }
     if let Some(Value::Bucket(new)) = &definition.value
         && new.snapshot_schedule.as_ref().is_some_and(SnapshotSchedule::is_exemption)
     {

@@ -107,7 +107,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
             super::share::check_new(tx.view, &tx.caller, (&create.address, &row), [None, Some(document)])?;
         }
         tx.batch.put(setting::TABLE, setting::key(BucketId(row.id), *kind).to_vec(), document.clone());
-        job::record(tx, &tx.caller.as_author(), BucketId(row.id), *kind, true);
+        job::record(tx, &tx.caller.as_author(), BucketId(row.id), *kind, job::has_author(*kind, document));
     }
     let name = bucket::key(volume_name.as_str(), bucket_name.as_str());
     tx.batch.put(bucket::TABLE, name.clone(), encode(&row));

@@ -118,8 +118,13 @@ pub(crate) fn check_change(
     Ok(())
 }
 
-/// Records who stores or deletes a setting. A default encryption is no job, but its author's permissions decide whether
-/// older objects get its KMS key.
+/// Returns whether the author of a setting's document can matter. A default encryption is no job, but its author's
+/// permissions decide whether older objects get its KMS key.
+pub(crate) fn has_author(kind: SettingKind, document: &[u8]) -> bool {
+    kind != SettingKind::Encryption || crate::core::encryption::uses_kms(document)
+}
+
+/// Records who stores or deletes a setting.
 pub(crate) fn record(tx: &mut Tx<'_>, author: &Author, id: BucketId, kind: SettingKind, has_document: bool) {
     let is_encryption = kind == SettingKind::Encryption && migrate::encrypts_objects(tx.stamp.layout);
     if !is_encryption && !KINDS.contains(&kind) {

@@ -49,7 +49,7 @@ pub(crate) fn put(
         let old = setting::get(tx.view, BucketId(row.id), kind)?;
         super::share::check_new(tx.view, caller, (&source, &row), [old.as_deref(), document.as_deref()])?;
     }
-    let has_document = document.is_some();
+    let has_author = document.as_ref().is_some_and(|document| job::has_author(kind, document));
     let key = setting::key(BucketId(row.id), kind).to_vec();
     let notifies = if kind == SettingKind::Notification {
         // Earlier events belong to the rules that this command replaces.
@@ -70,7 +70,7 @@ pub(crate) fn put(
         None if setting::get(tx.view, BucketId(row.id), kind)?.is_none() => return Ok(empty_response()),
         None => tx.batch.delete(setting::TABLE, key),
     }
-    job::record(tx, &caller.as_author(), BucketId(row.id), kind, has_document);
+    job::record(tx, &caller.as_author(), BucketId(row.id), kind, has_author);
     row.settings_revision = tx.stamp.sequence;
     row.has_notifications = notifies;
     tx.put_bucket(&row)?;

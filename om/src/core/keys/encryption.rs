@@ -57,6 +57,11 @@ pub(crate) fn kms_key(default: &om::DefaultEncryption) -> Option<&str> {
     (default.algorithm == "aws:kms").then_some(key)
 }
 
+/// Returns whether an encoded `DefaultEncryption` uses an SSE-KMS key.
+pub(crate) fn uses_kms(document: &[u8]) -> bool {
+    om::DefaultEncryption::decode(document).is_ok_and(|default| kms_key(&default).is_some())
+}
+
 /// Where data is about to be committed. This decides what its writer can do after a refusal.
 #[derive(Clone, Copy)]
 pub(crate) enum Destination {

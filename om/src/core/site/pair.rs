@@ -20,7 +20,7 @@ use ozone_proto::om::v1::{self as om, SettingKind};
 
 use super::digests::Hash;
 use super::roles::{self, Scan};
-use super::{Site, status};
+use super::{Site, rounds, status};
 use crate::core::CoreError;
 use crate::core::buckets::setting;
 use crate::core::transaction::Tx;
@@ -137,6 +137,7 @@ pub(crate) fn describe(
         has_lock: site.bucket.lock.is_some(),
         settings: settings(view, site)?.into_iter().collect(),
         has_lost_data: false,
+        needs_round: rounds::retains_plaintext(view, site)?,
     })
 }
 
@@ -354,6 +355,7 @@ pub struct Confirmation {
 pub(super) fn confirm(tx: &Tx<'_>, site: &mut Site, Confirmation { found, progress, scan }: &Confirmation) {
     let partner = found.own.clone().unwrap_or_default();
     site.state.peer_created_ms = partner.created_ms;
+    site.state.mirror.is_due |= found.needs_round && site.is_mirror() && site.state.mirror.outgoing.is_none();
     if *scan == Some(Scan::Missing) && site.state.pair.as_ref().is_some_and(|old| old.mark.is_some()) {
         // The destination may be newer, whatever an earlier resync has assumed.
         site.state.scan_cursor = None;

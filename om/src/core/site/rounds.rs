@@ -18,7 +18,7 @@ use crate::core::{CoreError, cluster_pair};
 use crate::tables::site::IncomingRow;
 use crate::tables::snapshot::{Scope, SnapshotRow};
 use crate::tables::upload::UploadId;
-use crate::tables::usage;
+use crate::tables::{usage, work};
 
 /// Starts the names of the snapshots of rounds. The OM deletes those that it no longer needs.
 pub(crate) const PREFIX: &str = ".mirror-";
@@ -46,6 +46,16 @@ fn is_empty(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
 pub(super) fn has_changes(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
     let Some(base) = find_snapshot(view, site.id, &site.state.mirror.base)? else { return Ok(!is_empty(view, site)?) };
     has_changes_since(view, &site.bucket, &base)
+}
+
+/// Returns whether a mirror may have encrypted files since its last round, and has no more to encrypt now. Only another
+/// round frees their plaintext, and an idle source would start none.
+pub(super) fn retains_plaintext(view: &dyn Read, site: &Site) -> Result<bool, CoreError> {
+    if !site.is_mirror() || !site.bucket.has_default_encryption || site.state.mirror.incoming.is_some() {
+        return Ok(false);
+    }
+    let work = work::state(view, &site.bucket)?;
+    Ok(work.ready.keys == 0 && !work.has_passes() && has_changes(view, site)?)
 }
 
 /// Creates a snapshot, and returns its name. A command can create or delete only one.

@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::queue::find_copy;
 use crate::core::command::Address;
-use crate::core::encryption::{bucket_default, is_required_by, kms_key, malformed_default};
+use crate::core::encryption::{bucket_default, is_required_by, kms_key, malformed_default, uses_kms};
 use crate::core::transaction::{Tx, bucket_address};
 use crate::core::versions::object_lock;
 use crate::core::{CoreError, NamespaceView};
@@ -28,8 +28,8 @@ pub(super) fn no_author() -> Error {
     Error::new(ErrorCode::InvalidBucketState, text)
 }
 
-/// Records in `bucket` that its encryption setting is now `document`, and starts or ends the work. The caller must store
-/// the row.
+/// Records in `bucket` that its encryption setting is now `document`, and starts or ends the work. The caller must
+/// store the row.
 pub(crate) fn follow_default(
     tx: &mut Tx<'_>,
     bucket: &mut BucketRow,
@@ -41,9 +41,8 @@ pub(crate) fn follow_default(
     if !had_default && required.is_none() {
         return Ok(());
     }
-    let default = required.and_then(|document| om::DefaultEncryption::decode(document).ok());
     bucket.has_default_encryption = required.is_some();
-    bucket.lacks_key_author = !has_author && default.as_ref().and_then(kms_key).is_some();
+    bucket.lacks_key_author = !has_author && required.is_some_and(uses_kms);
     let ledger = tx.ledger(bucket)?;
     match had_default == bucket.has_default_encryption {
         true => ledger.review(),

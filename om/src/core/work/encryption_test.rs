@@ -9,13 +9,15 @@ use prost::Message;
 
 use super::encryption::key_request;
 use super::test_support::{LARGE, Test, ec, transition};
+use crate::core::cluster_pair::definition::{self, Kind};
 use crate::core::command::*;
 use crate::core::metered_bucket::admin;
 use crate::core::queries::read;
 use crate::core::test_support::{name, put};
+use crate::migrate::admit_definition;
 use crate::tables::bucket::BucketLockRow;
 use crate::tables::key::{EncryptionRow, LockRow, MetaRow};
-use crate::tables::{LAYOUT_FLOOR, work};
+use crate::tables::{LAYOUT, LAYOUT_FLOOR, work};
 
 /// The key of a default that uses SSE-S3.
 const CLUSTER: &str = "";
@@ -208,6 +210,46 @@ fn a_reader_of_the_plaintext_is_not_given_the_ciphertext() {
             read::describe_range(view, &name(b"k"), &found, &om::LookupKey { reads_ciphertext, ..request }, 9)
         });
         assert_eq!(found.map(drop).map_err(|error| Error::from(error).code), expected);
+    }
+}
+
+#[test]
+fn a_full_quota_does_not_stop_the_encryption() {
+    const HUGE: u64 = 200 << 20;
+    for has_snapshot in [false, true] {
+        let mut test = Test::new(Layout::FileSystemOptimized);
+        for key in ["d/a", "d/b"] {
+            test.try_put(key, Replication::THREE, HUGE, ObjectMetadata::default()).unwrap();
+        }
+        let (address, quota_bytes) = (test.address(), Some(6 * HUGE));
+        let change = BucketChange { quota_bytes, ..BucketChange::default() };
+        test.bucket.run(Command::UpdateBucket { address: address.clone(), caller: admin(), change });
+        let path = name(b"d");
+        let update = UpdateDirectory { address, path, quota_bytes, quota_names: None, snapshottable: None };
+        test.bucket.run(Command::UpdateDirectory(update));
+        if has_snapshot {
+            test.bucket.snapshot("s");
+        }
+        let is_full = |test: &mut Test| {
+            test.try_put("more", Replication::THREE, LARGE, ObjectMetadata::default()) == Err(ErrorCode::QuotaExceeded)
+        };
+        assert!(is_full(&mut test));
+        set_default(&mut test, CLUSTER);
+        assert_eq!((test.drain(), keys(&test)), (2, vec![some(CLUSTER); 2]));
+        set_default_as(&mut test, admin(), None);
+        assert!(is_full(&mut test));
+    }
+}
+
+#[test]
+fn a_paired_cluster_gets_no_author_that_it_would_drop() {
+    for (key, is_for_last_release) in [(CLUSTER, true), ("payroll", false)] {
+        let mut test = Test::new(Layout::ObjectStore);
+        set_default(&mut test, key);
+        let name = Kind::Bucket.name(&test.address().to_wire().path());
+        let definition = test.bucket.read(|view, _| definition::with_needs(view, name)).unwrap();
+        let admitted = [LAYOUT_FLOOR, LAYOUT].map(|layout| admit_definition(layout, &definition).is_ok());
+        assert_eq!(admitted, [is_for_last_release, true]);
     }
 }
 
