@@ -105,6 +105,27 @@ def test_a_new_entry_of_a_name_without_rules_stops_nobody(testbed, ldap, user):
     clients["S3"].client.create_bucket(Bucket=f"of-{user}")
 
 
+def test_a_grant_records_its_group_before_any_listing(slapd, directory, cleanup):
+    settings = [*slapd.settings(cache_ttl="1h"), f"om.local_users={[getpass.getuser()]}"]
+    testbed = cleanup.enter_context(secure_cluster(directory, settings))
+    testbed.create_bucket("lake", "a")
+    granted = ["of-acl", "of-mode", "of-policy", "of-posix-acl", "of-share"]
+    for group in [*granted, "unused"]:
+        slapd.add_group(group)
+    testbed.ozone("sh", "bucket", "addacl", "/s3v/lake", "--acl=group:of-acl:r")
+    testbed.ozone("fs", "-chgrp", "of-mode", "/s3v/lake/a")
+    attach(testbed, "of-policy", Allow="lake/*")
+    testbed.ozone("fs", "-setfacl", "-m", "group:of-posix-acl:r--", "/s3v/lake/a")
+    testbed.ozone("sh", "bucket", "grant", "/s3v/lake", "--group", "of-share", "--read")
+    for group in [*granted, "unused"]:
+        slapd.delete_group(group)
+        slapd.add_group(group)
+    question = testbed.attempt("s3", "user", "resume", "--new-entries").stderr
+    assert f"entries: {', '.join(granted)}" in question and "unused" not in question
+    with slapd.outage():
+        testbed.ozone("fs", "-chgrp", "unknown", "/s3v/lake/a")
+
+
 def test_all_groups_are_recorded_with_their_namesakes_despite_the_size_limit(slapd, directory, cleanup):
     names = [f"g{number:03}" for number in range(600)]
     units = [f"ou={name},{GROUPS}" for name in names]

@@ -87,9 +87,10 @@ class LdapServer:
         }
         return [f"om.ldap.{name}={value}" for name, value in (values | changes).items()]
 
-    def client(self, name, *arguments, stdin=""):
-        login = ["-x", "-H", self.url, "-D", self.admin_dn, "-w", SERVICE_PASSWORD]
-        return attempt([self.openldap / "usr/bin" / name, *login, *arguments], self.variables, stdin=stdin)
+    def client(self, name, *arguments, stdin="", login=None):
+        dn, password = login or (self.admin_dn, SERVICE_PASSWORD)
+        options = ["-x", "-H", self.url, "-D", dn, "-w", password]
+        return attempt([self.openldap / "usr/bin" / name, *options, *arguments], self.variables, stdin=stdin)
 
     def add(self, dn, **attributes):
         output(self.client("ldapadd", stdin=lines({"dn": dn, **attributes})))

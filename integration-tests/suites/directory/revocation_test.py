@@ -133,6 +133,11 @@ def test_of_all_that_changes_an_entry_only_a_new_password_ends_logins(openldap_i
     expect_after_cache_time(of_key)
     assert readers(later, "a") == list(later)
 
+    # The server notes a login just before a user changes her own password.
+    output(slapd.client("ldappasswd", "-s", "Third-pass-3", login=(dn, "Another-pass-2")))
+    clients = later
+    expect_after_cache_time(of_key)
+
 
 def test_only_an_admins_suspension_ends_the_logins_for_good(testbed, ldap, user):
     clients = log_in_everywhere(testbed, user)

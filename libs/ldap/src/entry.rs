@@ -29,7 +29,8 @@ const PASSWORD_EXPIRY: &str = "msDS-UserPasswordExpiryTimeComputed";
 pub(crate) const PASSWORD_EXPIRED: &str = "unusable until its expired password is changed";
 
 /// The attributes in which OpenLDAP and 389 Directory Server note a login, which changes the entry.
-const LOGIN_TIMES: [&str; 4] = ["authTimestamp", "lastLoginTime", "pwdFailureTime", "pwdLastSuccess"];
+const LOGIN_TIMES: [&str; 4] = ["authTimestamp", LOGIN_TIME_OF_389, "pwdFailureTime", "pwdLastSuccess"];
+const LOGIN_TIME_OF_389: &str = "lastLoginTime";
 /// The longest time from a login to the change that notes it.
 const LOGIN_NOTE_DELAY_MS: i64 = 5000;
 
@@ -168,7 +169,9 @@ impl Entry {
         // The plugins of 389 Directory Server, such as `memberOf`, make changes in their own names.
         let is_plugin = |dn: &str| dn.replace(' ', "").to_lowercase().ends_with(",cn=plugins,cn=config");
         let mut is_edit = self.texts("modifiersName").any(|dn| !is_plugin(dn));
-        for attribute in LOGIN_TIMES {
+        // A user logs in to change her own password. OpenLDAP notes that login in the name of its admin.
+        let is_own = self.texts("modifiersName").any(|dn| dn.eq_ignore_ascii_case(&self.dn));
+        for attribute in LOGIN_TIMES.into_iter().filter(|name| !is_own || *name == LOGIN_TIME_OF_389) {
             is_edit &= self.times_ms(attribute)?.iter().all(|login_ms| modified_ms - login_ms > LOGIN_NOTE_DELAY_MS);
         }
         Ok(if is_edit { modified_ms.max(0).cast_unsigned() } else { 0 })
@@ -319,6 +322,8 @@ mod tests {
             assert_eq!(found, Ok(time_ms), "{name}: {value}");
         }
         assert_eq!(entry(&[modified]).edited_ms(), Ok(0));
+        let own = entry(&[modified, ("modifiersName", "uid=ann"), ("pwdLastSuccess", "20270101000000Z")]);
+        assert_eq!(own.edited_ms(), Ok(NOW_MS));
     }
 
     #[test]

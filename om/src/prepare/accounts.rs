@@ -44,6 +44,8 @@ pub(crate) struct Accounts {
     cache: UserCache<Option<Arc<Account>>>,
     /// The results of [`Self::group_dns_up_to`].
     group_dns: UserCache<Arc<BTreeSet<String>>>,
+    /// The results of [`Self::entries_of_group`].
+    group_entries: UserCache<Vec<Group>>,
     logins: Semaphore,
 }
 
@@ -103,6 +105,7 @@ impl Accounts {
             directory: Directory::new(&config.ldap, env).map(Arc::new),
             cache: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
             group_dns: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
+            group_entries: UserCache::new(env.clock.clone(), config.ldap.cache_ttl.duration()),
             logins: Semaphore::new(LOGINS_MAX),
         }
     }
@@ -148,6 +151,16 @@ impl Accounts {
     pub async fn groups_named(&self, names: &BTreeSet<String>) -> Result<Vec<Group>, Error> {
         let Some(directory) = &self.directory else { return Ok(Vec::new()) };
         directory.groups_named(names).await.map_err(unavailable)
+    }
+
+    /// Like [`Self::groups_named`], but cached, because a job can name a local group once per file. For the same
+    /// reason, a failure counts as no entry.
+    pub async fn entries_of_group(&self, name: &str) -> Result<Vec<Group>, Error> {
+        let Some(directory) = self.directory.clone() else { return Ok(Vec::new()) };
+        let find = |name| async move {
+            Ok(directory.groups_named(&BTreeSet::from([name])).await.map_err(unavailable).unwrap_or_default())
+        };
+        self.group_entries.get(name, find).await
     }
 
     /// Makes the next lookup of `user` ask the directory.

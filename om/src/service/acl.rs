@@ -21,7 +21,7 @@ impl<L: Log> AccessService<L> {
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {
         let object = access::acl_target(request.object)?;
         let change = access::acl_change(request.mode, &request.entries)?;
-        self.shared.propose_change(context, Command::ChangeAcl { object, change }).await
+        self.shared.propose_grant(context, Command::ChangeAcl { object, change }).await
     }
 
     /// Completes an access check. The required ACL permissions were already checked, as for every read. Only write

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use futures::future::join_all;
 use ozone_common::Error;
 use ozone_ldap::Group;
 use ozone_proto::om::v1 as om;
 
-use super::Shared;
+use super::{Context, Shared};
 use crate::core::command::{Command, IdentityKind};
 use crate::core::identity::directory::{self, GroupState};
 use crate::core::identity::{deleted_name, policy};
@@ -45,6 +47,26 @@ impl<L: Log> Shared<L> {
             self.log.read_barrier().await?;
         }
         self.read_group_states(groups)
+    }
+
+    /// Proposes a command that may give permissions to groups, and records the entries that now have their names.
+    pub(super) async fn propose_grant(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
+        let names = if self.accounts.directory().is_some() { directory::granted_groups(&command) } else { [].into() };
+        let response = self.propose_change(context, command).await?;
+        if !names.is_empty() {
+            let records = Box::pin(join_all(names.iter().map(|name| self.record_group(name))));
+            // A grant works while the directory is down, and the next listing then records its groups.
+            tokio::time::timeout(self.config.ldap.timeout.duration(), records).await.ok();
+        }
+        Ok(response)
+    }
+
+    async fn record_group(&self, name: &str) -> Result<(), Error> {
+        let recorded = ldap_entry::group_ids(&self.log.view(), name).map_err(|error| crate::error::store(&error))?;
+        if recorded.is_none() && self.records_entries()? {
+            self.group_states(&self.accounts.entries_of_group(name).await?).await?;
+        }
+        Ok(())
     }
 
     /// Sorts the names of `groups`, which are those of `user`.

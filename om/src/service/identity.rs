@@ -82,7 +82,7 @@ impl<L: Log> UserService<L> {
             _ => return Err(Error::invalid(format!("identity change {} is not valid for a {kind:?}", request.change))),
         };
         let resumed = matches!(change, IdentityChange::Resume).then(|| name.clone());
-        let response = self.shared.propose_change(context, Command::ChangeIdentity { kind, name, change }).await?;
+        let response = self.shared.propose_grant(context, Command::ChangeIdentity { kind, name, change }).await?;
         if let Some(group) = resumed {
             self.shared.confirm_group(group).await?;
         }

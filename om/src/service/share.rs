@@ -127,7 +127,7 @@ impl<L: Log> AccessService<L> {
             (false, true) => ShareChange::Grant(share.clone(), vec![share.name]),
             (false, false) => ShareChange::Grant(share.clone(), self.principal(&share.name, &[]).await?.groups.clone()),
         };
-        self.shared.propose_change(context, Command::ChangeShare { address, change }).await
+        self.shared.propose_grant(context, Command::ChangeShare { address, change }).await
     }
 
     pub(super) async fn list_holders(&self, context: &Context<'_>, request: om::ListHolders) -> Result<Bytes, Error> {

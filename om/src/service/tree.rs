@@ -86,7 +86,7 @@ impl<L: Log> FileService<L> {
         context: &Context<'_>,
         request: om::SetAttributes,
     ) -> Result<Bytes, Error> {
-        self.shared.propose_change(context, Command::SetAttributes(convert::attributes(request)?)).await
+        self.shared.propose_grant(context, Command::SetAttributes(convert::attributes(request)?)).await
     }
 
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {

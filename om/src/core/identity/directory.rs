@@ -7,11 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use ozone_common::acl::Subject;
+use ozone_common::name::POSIX_ACL;
 use ozone_kvstore::Read;
 use ozone_ldap::Group;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::CoreError;
+use crate::core::command::{AclChange, Command, IdentityChange, ShareChange};
 use crate::core::queries::list::scan_from;
 use crate::core::transaction::{Tx, empty_response};
 use crate::migrate::records_deleted_names;
@@ -92,6 +95,30 @@ pub(crate) fn record_groups(
     Ok(empty_response())
 }
 
+/// Returns the groups to which a command gives permissions.
+pub(crate) fn granted_groups(command: &Command) -> BTreeSet<String> {
+    match command {
+        Command::ChangeIdentity { kind: IdentityKind::Group, name, change: IdentityChange::Attach(_) } => {
+            [name.clone()].into()
+        }
+        Command::ChangeShare { change: ShareChange::Grant(share, _), .. } if share.is_group => {
+            [share.name.clone()].into()
+        }
+        Command::ChangeAcl { change: AclChange::Add(entries) | AclChange::Set(entries), .. } => {
+            let groups = entries.iter().filter(|entry| matches!(entry.subject, Subject::Group(_)));
+            groups.map(|entry| entry.subject.name().to_owned()).collect()
+        }
+        Command::SetAttributes(set) => {
+            let acls = set.extended.iter().filter(|(name, _)| name == POSIX_ACL);
+            let entries = acls.filter_map(|(_, acl)| str::from_utf8(acl).ok()).flat_map(|acl| acl.split(','));
+            let named = entries.filter_map(|it| it.trim_start_matches("default:").strip_prefix("group:"));
+            let names = named.filter_map(|rest| Some(rest.rsplit_once(':')?.0)).chain(set.group.as_deref());
+            names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
 /// Returns up to `limit` recorded names of groups for a listing, and whether there are more.
 pub(crate) fn list_groups(
     view: &dyn Read,
@@ -119,7 +146,6 @@ pub(crate) fn record_password_time(tx: &mut Tx<'_>, user: &str, time_ms: u64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::command::{Command, IdentityChange};
     use crate::core::test_support::CoreFixture;
 
     /// Parses `ID:NAME NAME`.
