@@ -93,9 +93,9 @@ mod setting;
 mod share;
 #[cfg(test)]
 mod share_test;
+mod shared;
 #[cfg(test)]
 mod sharing_test;
-mod shared;
 mod site;
 pub(crate) mod site_probe;
 mod site_repair;

@@ -66,7 +66,7 @@ async fn an_upload_shares_its_object_only_with_the_permission() {
                 (tagged(), is_allowed || has_acls),
             ] {
                 let (bucket, key) = (self::lake(), bytes("k"));
-                let upload = om::InitiateUpload { bucket, key, meta: Some(meta.clone()), ..Default::default() };
+                let upload = om::InitiateUpload { bucket, key, meta: Some(meta.clone()) };
                 lake.expect("bob", [put_with("k", meta), Op::InitiateUpload(upload)].map(|op| (op, expected))).await;
             }
         }
