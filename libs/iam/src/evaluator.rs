@@ -399,6 +399,9 @@ impl<'a> Evaluator<'a> {
             });
             keys.extend(inside.into_iter().chain(moved).take(EXAMPLES_MAX));
         }
+        // Or it matches every short name, as `a/?` does.
+        let open_ended = keys.iter().filter(|key| key.ends_with(b"_"));
+        keys.extend(Vec::from_iter(open_ended.map(|key| [key, &b"_______/_"[..]].concat())));
         keys
     }
 

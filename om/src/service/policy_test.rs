@@ -257,6 +257,14 @@ async fn an_allow_grants_without_a_native_acl_and_only_what_it_names() {
 }
 
 #[tokio::test]
+async fn a_deny_of_short_names_does_not_hide_the_bucket_from_its_writer() {
+    let lake = Lake::new(true).await;
+    lake.bucket_policy(vec![statement("Allow", "PutObject", "lake/a/*"), statement("Deny", "*", "lake/a/?")]).await;
+    let info = Op::InfoBucket(om::InfoBucket { address: self::lake() });
+    lake.expect("bob", [(info, true), (put("a/x"), false), (put("a/c/y"), true)]).await;
+}
+
+#[tokio::test]
 async fn a_write_stream_follows_the_writers_groups_and_policies() {
     for source in ["group", "bucket policy", "identity policy"] {
         let lake = Lake::new(true).await;
