@@ -28,15 +28,15 @@ fn request(path: &str, to: &str) -> om::StartRestore {
     om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, ..Default::default() }
 }
 
-fn start(path: &str, to: &str) -> Op {
+pub(super) fn start(path: &str, to: &str) -> Op {
     Op::StartRestore(request(path, to))
 }
 
-fn plan(path: &str) -> Op {
+pub(super) fn plan(path: &str) -> Op {
     Op::PlanRestore(om::PlanRestore { restore: Some(request(path, "")), ..Default::default() })
 }
 
-fn chmod(path: &str, mode: u32) -> Op {
+pub(super) fn chmod(path: &str, mode: u32) -> Op {
     Op::SetAttributes(om::SetAttributes { bucket: lake(), path: bytes(path), mode: Some(mode), ..Default::default() })
 }
 
@@ -62,7 +62,7 @@ impl Lake {
         Ok(status)
     }
 
-    async fn restore(&self, user: &str, start: Op) -> om::RestoreStatus {
+    pub(super) async fn restore(&self, user: &str, start: Op) -> om::RestoreStatus {
         self.finish_restore(user, self.start_restore(user, start).await).await.unwrap()
     }
 

@@ -5,7 +5,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::policy_test::{Lake, acl_object, bytes, get, lake, put, put_with, remove, setting, statement};
-use super::restore_test::snapshot;
+use super::restore_test::{chmod, plan, snapshot, start};
 
 /// Returns metadata whose ACL lets `user` read, or everybody if that is empty.
 fn readable_by(user: &str) -> om::ObjectMeta {
@@ -140,5 +140,64 @@ async fn an_object_returns_without_tags_that_are_refused_unless_they_protect_it(
         lake.attach("bob", false, &writer(&["PutObjectTagging"])).await;
         assert_eq!(lake.restore_as_planned("bob", "").await, [""; 0]);
         assert_eq!(lake.meta_of("k").await.tags, tagged().tags);
+    }
+}
+
+#[tokio::test]
+async fn the_buckets_owner_and_an_objects_owner_get_all_of_it_back() {
+    for (user, removed) in [("alice", "d/k"), ("bob", "d/k"), ("bob", "d")] {
+        let lake = Lake::with_s3_acls(true).await;
+        lake.bucket_policy(writer(&[])).await;
+        let meta = om::ObjectMeta { acl: readable_by("carol").acl, ..tagged() };
+        let share =
+            om::SetS3Acl { bucket: self::lake(), key: bytes("d/k"), acl: meta.acl.clone(), ..Default::default() };
+        lake.expect("bob", [put_with("d/k", tagged()), Op::SetS3Acl(share)].map(|op| (op, true))).await;
+        lake.expect("alice", [snapshot(), remove(removed, false)].map(|op| (op, true))).await;
+        assert_eq!(lake.restore_as_planned(user, "d").await, [""; 0]);
+        let restored = lake.meta_of("d/k").await;
+        assert_eq!((restored.acl, restored.tags), (meta.acl, meta.tags));
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_mode_or_posix_entry_returns_only_for_the_owner() {
+    let set_acl = |path: &str, acl: &str| {
+        let extended = [(ozone_common::name::POSIX_ACL.to_owned(), bytes(acl))].into();
+        Op::SetAttributes(om::SetAttributes { bucket: lake(), path: bytes(path), extended, ..Default::default() })
+    };
+    let (with_carol, without_carol) = ("user:bob:rwx,user:carol:r-x,group::---", "user:bob:rwx,group::---");
+    for (user, returns) in [("bob", false), ("alice", true)] {
+        for (mode, acl, changes) in [
+            (0o670, with_carol, vec![set_acl("d/f", without_carol), remove("d/f", false)]),
+            (0o670, with_carol, vec![remove("d", false)]),
+            (0o674, without_carol, vec![put("d/f"), chmod("d/f", 0o670)]),
+        ] {
+            let lake = Lake::new(false).await;
+            lake.enforce_modes(Some(0o777)).await;
+            let directory = [put("d/f"), chmod("d", 0o771), set_acl("d", with_carol)];
+            let file = [chmod("d/f", mode), set_acl("d/f", acl), snapshot()];
+            lake.expect("alice", directory.into_iter().chain(file).chain(changes).map(|op| (op, true))).await;
+
+            let causes = lake.restore_as_planned(user, "d").await;
+            assert_eq!(causes.is_empty(), returns);
+            assert!(causes.iter().all(|it| it.contains("its mode or POSIX ACL was not restored")), "{causes:?}");
+            lake.expect("carol", [(get("d/f"), returns)]).await;
+            lake.expect("bob", [(get("d/f"), true)]).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_dry_run_names_what_is_refused_below_a_deleted_directory() {
+    let lake = Lake::new(true).await;
+    lake.enforce_modes(Some(0o755)).await;
+    lake.expect("alice", [put_with("d/k", tagged()), snapshot(), remove("d", false)].map(|op| (op, true))).await;
+    lake.bucket_policy(writer(&[])).await;
+    let Ok(Reply::RestorePlan(mut planned)) = lake.run("bob", plan("d")).await else { panic!("no plan") };
+    planned.changes.retain(|change| !change.cause.is_empty());
+    // Each cause goes on to name the innermost directory that exists.
+    for skipped in [planned.changes, lake.restore("bob", start("d", "")).await.skipped_changes] {
+        let is_right = |it: &om::RestoreChange| it.path == "d/k" && it.cause.starts_with("its tags were not restored");
+        assert!(matches!(&skipped[..], [only] if is_right(only)), "{skipped:?}");
     }
 }

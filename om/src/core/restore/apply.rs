@@ -292,7 +292,8 @@ impl<'a, 't> Applier<'a, 't> {
         self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
         // Only `source` is limited to what the user may set.
         let MetaRow { tags, s3_acl, lock, .. } = source.row.meta.clone().unwrap_or_default();
-        let stored = KeyRow { acl: source.row.acl.clone(), ..restore.with_owner(self.change.index, stored) };
+        let (acl, attributes) = (source.row.acl.clone(), source.row.attributes.clone());
+        let stored = KeyRow { acl, attributes, ..restore.with_owner(self.change.index, stored) };
         let stored = with_meta(stored, |meta| MetaRow { tags, s3_acl, lock, ..meta });
         let row = restore.restored(Base::New { row: &data, now_ms }, &stored);
         let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };

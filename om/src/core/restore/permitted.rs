@@ -1,7 +1,7 @@
 //! Reduces a change to the parts that the restore's user may make. The steps and the dry run both use the result.
 //!
-//! A new row can have another owner than the user, so her permission to write the path does not cover its tags and
-//! ACLs. She must be able to set them on that row.
+//! A new row can have another owner than the user, so her permission to write the path does not cover its ACLs.
+//! She must be able to set them on that row. Its tags need what those of an upload do.
 
 use std::sync::Arc;
 
@@ -12,23 +12,34 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::acl_from_om;
 use ozone_proto::om::v1::om_request::Op;
 
-use super::change::{Base, Change, Kind, Parent, acl_within, lock_of, stronger_lock, with_meta, without_lock};
+use super::change::{
+    Base, Change, Kind, Parent, acl_within, lock_of, posix_acl_within, stronger_lock, with_meta, without_lock,
+};
 use super::directory::quotas;
 use super::rights::{Checked, Checks, Rights, controls};
 use crate::core::CoreError;
 use crate::core::access::native;
 use crate::core::buckets::controls::effective_owner;
 use crate::core::command::Caller;
+use crate::core::directories::inherit;
 use crate::core::directories::path::{self, Directory, Path};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::identity::acl::{for_new_directory, for_new_key, owner_of};
 use crate::core::identity::policy::any_attached;
 use crate::core::snapshots::snapshottable::check_snapshottable;
 use crate::core::versions::object_lock;
-use crate::tables::key::{KeyRow, LockRow, MetaRow};
+use crate::tables::key::{KeyRow, LockRow, MetaRow, Pair};
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot::Scope;
 use crate::tables::usage;
+
+/// The bits of a mode for the group, and for others.
+const GROUP: u32 = 0o070;
+const OTHERS: u32 = 0o007;
+
+fn with_tags(row: &KeyRow, tags: &[Pair]) -> KeyRow {
+    with_meta(row.clone(), |meta| MetaRow { tags: tags.to_vec(), ..meta })
+}
 
 /// The causes for which parts of a change are skipped, joined into one error.
 #[derive(Default)]
@@ -103,21 +114,9 @@ impl Checks<'_> {
         let is_update = matches!(self.change.kind, Kind::Update { .. });
         let kept = before.filter(|_| is_update).and_then(|it| it.meta.clone()).unwrap_or_default();
         self.limit_access(user, row, (before, &kept), refusals)?;
-
-        // Conditions can require the tags and the ACL, so the request omits them only if it is refused with them.
-        let mut request = row.clone();
-        let caller = match self.put_with_lock(&request, None) {
-            Err(CoreError::Rejected(error)) if row.meta.is_some() => {
-                let MetaRow { tags, s3_acl, .. } = row.meta.clone().unwrap_or_default();
-                let tags = if tags == kept.tags { Vec::new() } else { tags };
-                request = with_meta(request, |meta| MetaRow { tags, s3_acl: None, ..meta });
-                let caller = self.put_with_lock(&request, None)?;
-                if s3_acl != kept.s3_acl && self.is_shared_by_s3_acl(row) {
-                    refusals.allows("S3 ACL was", Err(error.into()))?;
-                    *row = with_meta(row.clone(), |meta| MetaRow { s3_acl: kept.s3_acl.clone(), ..meta });
-                }
-                caller
-            }
+        let (caller, request) = match self.upload(row) {
+            // Tags that stay as they are need no permission.
+            Err(CoreError::Rejected(_)) if is_update && !kept.tags.is_empty() => self.upload(&with_tags(row, &[]))?,
             checked => checked?,
         };
         if !refusals.allows("lock was", self.check_lock(&request, user.now_ms()))? {
@@ -126,7 +125,17 @@ impl Checks<'_> {
         Ok(caller)
     }
 
-    /// Limits the ACLs and the tags of a new row. An S3 ACL or tags that are refused become those of `kept`.
+    /// Checks an upload of `row`, and returns the row of the request. That omits an S3 ACL if it is refused with it,
+    /// because [`Self::check_sharing`] decides on the ACL. Conditions can require one.
+    fn upload(&self, row: &KeyRow) -> Result<(Caller, KeyRow), CoreError> {
+        let plain = with_meta(row.clone(), |meta| MetaRow { s3_acl: None, ..meta });
+        match self.put_with_lock(row, None) {
+            Err(CoreError::Rejected(_)) if plain != *row => Ok((self.put_with_lock(&plain, None)?, plain)),
+            checked => Ok((checked?, row.clone())),
+        }
+    }
+
+    /// Limits the ACLs, the mode and the tags of a new row. An S3 ACL or tags that are refused become those of `kept`.
     fn limit_access(
         &self,
         user: &dyn Rights,
@@ -150,21 +159,62 @@ impl Checks<'_> {
                 *row = limited;
             }
         }
+        self.limit_mode(user, row, before, refusals)?;
         let MetaRow { tags, s3_acl, .. } = row.meta.clone().unwrap_or_default();
         if s3_acl != kept.s3_acl
-            && self.is_shared_by_s3_acl(row)
+            && self.is_shared_by_s3_acl(user, row)?
             && !refusals.allows("S3 ACL was", self.check_sharing(user, &self.set_s3_acl(row), row))?
         {
             *row = with_meta(row.clone(), |meta| MetaRow { s3_acl: kept.s3_acl.clone(), ..meta });
         }
-        if tags != kept.tags && !refusals.allows("tags were", self.check_tags(user, row))? {
+        if tags != kept.tags && !refusals.allows("tags were", self.upload(row).map(drop))? {
+            let limited = with_tags(row, &kept.tags);
             if !matches!(self.change.kind, Kind::Update { .. }) && self.restricts_by_tags(user, row)? {
+                self.upload(&limited)?;
                 let text = "the user may not set its tags, and a policy restricts access by tags";
                 return Err(Error::new(ErrorCode::PermissionDenied, text).into());
             }
-            *row = with_meta(row.clone(), |meta| MetaRow { tags: kept.tags.clone(), ..meta });
+            *row = limited;
         }
         Ok(())
+    }
+
+    /// Limits the mode and the POSIX ACL of another user's entry to those that it has now, or would inherit. The mode of
+    /// a deleted entry is not known, and so returns whole.
+    fn limit_mode(
+        &self,
+        user: &dyn Rights,
+        row: &mut KeyRow,
+        before: Option<&KeyRow>,
+        refusals: &mut Refusals,
+    ) -> Result<(), CoreError> {
+        let bucket = &self.restore.bucket;
+        let Some(wanted) = row.attributes.clone().filter(|_| bucket.posix_permissions && row.has_mode()) else {
+            return Ok(());
+        };
+        let caller = self.caller(user)?;
+        if controls(&caller, bucket) || caller.is(owner_of(row, bucket)) {
+            return Ok(());
+        }
+        let inherit = if row.is_directory() { inherit::for_directory } else { inherit::for_file };
+        let inherited = inherit(bucket, &self.existing_ancestors()?, None);
+        let held = [inherited.as_ref(), before.and_then(|it| it.attributes.as_ref())];
+        let mut limited = posix_acl_within(wanted.clone(), &held, |name| caller.is(name));
+        let is_limit = |it: &&KeyRow| it.has_mode() && !caller.is(owner_of(it, bucket));
+        if let Some(present) = before.filter(is_limit).and_then(|it| it.attributes.as_ref()) {
+            let shared = if present.group == wanted.group { GROUP | OTHERS } else { OTHERS };
+            limited.mode = ((wanted.mode - 1) & (!(GROUP | OTHERS) | (present.mode - 1) & shared)) + 1;
+        }
+        if limited != wanted {
+            let cause = Error::new(ErrorCode::PermissionDenied, "only its owner may give others more access");
+            refusals.allows("mode or POSIX ACL was", Err(cause.into()))?;
+            row.attributes = Some(limited);
+        }
+        Ok(())
+    }
+
+    fn caller(&self, user: &dyn Rights) -> Checked {
+        Ok(user.of(self.context.0, &self.change_acl())?.0)
     }
 
     fn existing_ancestors(&self) -> Result<Vec<Arc<Directory>>, CoreError> {
@@ -190,11 +240,12 @@ impl Checks<'_> {
         Ok(())
     }
 
-    /// Returns whether the row's S3 ACL names anybody but its owner and the bucket's.
-    fn is_shared_by_s3_acl(&self, row: &KeyRow) -> bool {
-        let owners = [owner_of(row, &self.restore.bucket), self.restore.bucket.owner.as_str()];
-        let acl = row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref());
-        acl.is_some_and(|acl| !acl_from_om(acl).names_only(|name| owners.contains(&name)))
+    /// Returns whether the row's S3 ACL names anybody but the user, the row's owner and the bucket's.
+    fn is_shared_by_s3_acl(&self, user: &dyn Rights, row: &KeyRow) -> Result<bool, CoreError> {
+        let Some(acl) = row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref()) else { return Ok(false) };
+        let (caller, bucket) = (self.caller(user)?, &self.restore.bucket);
+        Ok(!acl_from_om(acl)
+            .names_only(|name| caller.is(name) || name == bucket.owner || name == owner_of(row, bucket)))
     }
 
     /// Checks that the user could change an ACL with `op`, if the path had `row`.
@@ -222,17 +273,6 @@ impl Checks<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Checks that the user could set the tags of `row`, if the path had that row.
-    fn check_tags(&self, user: &dyn Rights, row: &KeyRow) -> Result<(), CoreError> {
-        let ((view, _, term), op) = (self.context, self.set_tags(row));
-        let (policies, owner) = (user.of(view, &op)?.0.policies, effective_owner(view, &self.restore.bucket, row)?);
-        // Otherwise S3's rules can allow it only because the user owns the present object.
-        if policies.allow_on_object_of(view, term, owner)? || !self.check(&op)?.policy_allows {
-            return Ok(());
-        }
-        Err(Error::new(ErrorCode::PermissionDenied, "no policy allows tagging another user's object").into())
     }
 
     /// Returns whether any user may gain access to an object that loses its tags.

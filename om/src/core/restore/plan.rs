@@ -59,8 +59,15 @@ fn foresee(
     user: Option<&dyn Rights>,
     (walk, change): (&Walk<'_>, Change),
 ) -> Result<(Change, Option<Error>), CoreError> {
-    let (context, ignores_modes) = ((sides.view, settings, 0), user.is_some() && !walk.is_settled(&change));
-    match (Checks { context, restore: sides.restore, user, change: &change, ignores_modes }).permitted() {
+    let context = (sides.view, settings, 0);
+    let check =
+        |ignores_modes| Checks { context, restore: sides.restore, user, change: &change, ignores_modes }.permitted();
+    let checked = match check(false) {
+        // The modes of the directories that the restore has yet to bring back may allow it.
+        Err(CoreError::Rejected(_)) if user.is_some() && !walk.is_settled(&change) => check(true),
+        checked => checked,
+    };
+    match checked {
         Ok(Permitted { change, refusals, .. }) => Ok((change, refusals.0)),
         Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => {
             let kind = Kind::Skip { action: change.to_wire().action(), cause: error.message };

@@ -121,11 +121,13 @@ impl Checks<'_> {
         if self.user.is_none() || source.row.is_directory() {
             return Ok(());
         }
+        // The source does not depend on what the restore has yet to bring back.
+        let check = |lookup| Self { ignores_modes: false, ..*self }.check(&Op::LookupKey(lookup)).map(drop);
         let mut lookup = om::LookupKey { bucket: self.bucket(), ..Default::default() };
         if source.place == Place::Version {
             lookup.key = source.name.clone();
             lookup.version = VersionId::of(&source.row).to_string();
-            return self.check(&Op::LookupKey(lookup)).map(drop);
+            return check(lookup);
         }
         // The snapshot and its directory may have been renamed.
         let scope = restore.scope();
@@ -136,7 +138,7 @@ impl Checks<'_> {
         let top = path.path.get(restore.row.directory_length as usize..).unwrap_or_default();
         let below = change.path.get(path.target().len()..).unwrap_or_default();
         lookup.key = [&directory[..], SNAPSHOT_DIRECTORY, name.as_bytes(), b"/", top, below].concat().into();
-        self.check(&Op::LookupKey(lookup)).map(drop)
+        check(lookup)
     }
 
     /// Checks a request that writes all of `row` to the path, and also sets `lock`.

@@ -185,6 +185,7 @@ impl Policies {
     ) -> Result<bool, CoreError> {
         let Some(check) = &self.0 else { return Ok(false) };
         let Some(evaluator) = check.evaluator(view, term)? else { return Ok(false) };
+        check.decide(&evaluator, &check.needs.vetoes)?;
         let owned = |target: &Target| Target::Owned(Bytes::copy_from_slice(target.path()), owner.to_owned());
         check.decide(&evaluator, &Vec::from_iter(check.needs.grants.iter().map(|(action, it)| (*action, owned(it)))))
     }
