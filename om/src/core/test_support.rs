@@ -207,7 +207,7 @@ pub(super) fn directory(address: Address, path: &[u8]) -> Command {
 }
 
 /// Returns the seeds that a randomized test runs. Setting `OZONE_SEEDS=50` multiplies their number by 50.
-pub(super) fn seeds(default_count: u64) -> std::ops::Range<u64> {
+pub(crate) fn seeds(default_count: u64) -> std::ops::Range<u64> {
     let factor = std::env::var("OZONE_SEEDS").ok().and_then(|factor| factor.parse().ok()).unwrap_or(1);
     0..default_count * factor
 }

@@ -56,7 +56,10 @@ impl<L: Log> Shared<L> {
         if !names.is_empty() {
             let records = Box::pin(join_all(names.iter().map(|name| self.record_group(name))));
             // A grant works while the directory is down, and the next listing then records its groups.
-            tokio::time::timeout(self.config.ldap.timeout.duration(), records).await.ok();
+            let results = tokio::time::timeout(self.config.ldap.timeout.duration(), records).await;
+            if !results.as_ref().is_ok_and(|results| results.iter().all(Result::is_ok)) {
+                tracing::warn!(?names, ?results, "failed to record the LDAP entries of granted groups");
+            }
         }
         Ok(response)
     }

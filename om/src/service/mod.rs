@@ -76,6 +76,8 @@ mod read_placement;
 mod replication;
 mod restore;
 #[cfg(test)]
+mod restore_modes_test;
+#[cfg(test)]
 mod restore_test;
 #[cfg(test)]
 mod restriction_test;

@@ -58,7 +58,7 @@ pub use self::caller::{Caller, Member, Origin, RuleNote};
 pub(crate) use self::contents::Destination;
 pub use self::contents::TreeScan;
 pub(crate) use self::job::check_work;
-pub(crate) use self::mode::{EXECUTE, READ, WRITE};
+pub(crate) use self::mode::{EXECUTE, Inode, READ, WRITE};
 use self::policy::Outcome;
 pub use self::policy::Policies;
 pub use self::posix::Operation;

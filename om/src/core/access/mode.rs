@@ -1,6 +1,7 @@
 //! Evaluates the owner, group, mode and POSIX ACL of one file or directory.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use ozone_common::name::POSIX_ACL;
@@ -21,7 +22,7 @@ const STICKY: u32 = 0o1000;
 const DEFAULT_GROUP: &str = "supergroup";
 
 /// The attributes that decide who may access an entry.
-pub(super) struct Inode<'a> {
+pub(crate) struct Inode<'a> {
     owner: &'a str,
     group: &'a str,
     mode: u32,
@@ -95,7 +96,47 @@ impl<'a> Inode<'a> {
                 && caller.unconfirmed_groups.iter().all(|group| self.allows(&member_of(group), false, wanted))
         })
     }
+
+    /// Returns the attributes with another mode.
+    pub const fn with_mode(self, mode: u32) -> Self {
+        Self { mode, ..self }
+    }
+
+    /// Returns the mode without the bits that would give anybody but an owner more than `limit` does.
+    pub fn mode_within(&self, limit: &Self) -> u32 {
+        let ([users, groups], [limit_users, limit_groups]) = (self.classes(), limit.classes());
+        // A caller may be in any group, and so may have only what all of them have.
+        let least = limit_groups.values().fold(limit.mode, |least, bits| least & bits);
+        let excess = |own: &Class<'_>, limits: &Class<'_>| {
+            own.iter().fold(0, |excess, (name, bits)| excess | bits & !limits.get(name).unwrap_or(&least))
+        };
+        let withheld = |own: &Class<'_>, limits: &Class<'_>| {
+            limits.iter().filter(|(name, _)| !own.contains_key(*name)).fold(0, |withheld, (_, bits)| withheld | !bits)
+        };
+        // A user whom only `limit` names gets the permissions of her groups here, or those of others.
+        let from_users = withheld(&users, &limit_users);
+        let of_groups = groups.values().fold(0, |all, bits| all | bits);
+        let group = excess(&users, &limit_users) | excess(&groups, &limit_groups) | of_groups & from_users;
+        let others = !limit.mode | from_users | withheld(&groups, &limit_groups);
+        self.mode & !((group & 0o7) << 3 | others & 0o7)
+    }
+
+    /// Returns the effective permissions of the named users, and those of the groups.
+    fn classes(&self) -> [Class<'a>; 2] {
+        let (mut users, mut groups, mask) = (Class::new(), Class::new(), self.mode >> 3 & 0o7);
+        for (kind, name, bits) in access_entries(self.acl) {
+            let class = if kind == b"user" { &mut users } else { &mut groups };
+            *class.entry(if name.is_empty() { self.group.as_bytes() } else { name }).or_default() |= bits & mask;
+        }
+        if users.is_empty() && groups.is_empty() {
+            groups.insert(self.group.as_bytes(), mask);
+        }
+        [users, groups]
+    }
 }
+
+/// Permission bits by the name of a user or group.
+type Class<'a> = BTreeMap<&'a [u8], u32>;
 
 /// Returns the kind, name and permission bits of each access entry in a stored ACL.
 fn access_entries(acl: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], u32)> {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::DirectoryId;
-use ozone_common::name::POSIX_ACL;
 use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::{self as om, RestoreAction};
 
+use super::Restore;
+use super::modes::posix_acl_within;
 use super::sides::Side;
-use super::{Restore, lossy};
 use crate::core::snapshots::diff::normalized;
 use crate::tables::acl::AclRow;
 use crate::tables::key::{AttributesRow, KeyRow, LockRow, MetaRow, Pair};
@@ -158,32 +158,6 @@ pub(super) fn acl_within(acl: &[AclRow], limit: &[AclRow]) -> Vec<AclRow> {
         AclRow { rights: entry.rights & same.fold(0, |rights, it| rights | it.rights), ..entry.clone() }
     };
     acl.iter().map(limited).filter(|entry| entry.rights != 0).collect()
-}
-
-/// Returns `attributes` with a POSIX ACL that gives each named user and group only what one of `limits` gives, except
-/// to a user who `is_exempt`. The entries stay, because one without permissions keeps out those whom it names.
-pub(super) fn posix_acl_within(
-    mut attributes: AttributesRow,
-    limits: &[Option<&AttributesRow>],
-    is_exempt: impl Fn(&str) -> bool,
-) -> AttributesRow {
-    let limits = limits.iter().flatten().flat_map(|it| &it.extended).filter(|it| it.name == POSIX_ACL);
-    let limits = Vec::from_iter(limits.map(|it| lossy(&it.value)));
-    let held = Vec::from_iter(limits.iter().flat_map(|acl| acl.split(',')).filter_map(|entry| entry.rsplit_once(':')));
-    let limited = |entry: &str| match entry.rsplit_once(':') {
-        Some((subject, letters))
-            if !subject.ends_with(':')
-                && !subject.trim_start_matches("default:").strip_prefix("user:").is_some_and(&is_exempt) =>
-        {
-            let is_held = |letter| held.iter().any(|(other, letters)| *other == subject && letters.contains(letter));
-            format!("{subject}:{}", String::from_iter(letters.chars().map(|it| if is_held(it) { it } else { '-' })))
-        }
-        _ => entry.to_owned(),
-    };
-    for acl in attributes.extended.iter_mut().filter(|it| it.name == POSIX_ACL) {
-        acl.value = Vec::from_iter(lossy(&acl.value).split(',').map(limited)).join(",").into();
-    }
-    attributes
 }
 
 /// Returns `own` with the parts of the lock `source` that protect more. A restore never weakens a lock.

@@ -12,6 +12,7 @@ mod change;
 pub(crate) mod changed;
 mod confirmed;
 mod directory;
+mod modes;
 mod moves;
 mod permitted;
 pub(crate) mod plan;

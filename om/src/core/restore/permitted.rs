@@ -12,10 +12,9 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::acl_from_om;
 use ozone_proto::om::v1::om_request::Op;
 
-use super::change::{
-    Base, Change, Kind, Parent, acl_within, lock_of, posix_acl_within, stronger_lock, with_meta, without_lock,
-};
+use super::change::{Base, Change, Kind, Parent, acl_within, lock_of, stronger_lock, with_meta, without_lock};
 use super::directory::quotas;
+use super::modes;
 use super::rights::{Checked, Checks, Rights, controls};
 use crate::core::CoreError;
 use crate::core::access::native;
@@ -32,10 +31,6 @@ use crate::tables::key::{KeyRow, LockRow, MetaRow, Pair};
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot::Scope;
 use crate::tables::usage;
-
-/// The bits of a mode for the group, and for others.
-const GROUP: u32 = 0o070;
-const OTHERS: u32 = 0o007;
 
 fn with_tags(row: &KeyRow, tags: &[Pair]) -> KeyRow {
     with_meta(row.clone(), |meta| MetaRow { tags: tags.to_vec(), ..meta })
@@ -179,8 +174,8 @@ impl Checks<'_> {
         Ok(())
     }
 
-    /// Limits the mode and the POSIX ACL of another user's entry to those that it has now, or would inherit. The mode of
-    /// a deleted entry is not known, and so returns whole.
+    /// Limits the mode, the group and the POSIX ACL of another user's entry to what it gives now, or would inherit.
+    /// The mode of a deleted entry is not known, and so returns whole.
     fn limit_mode(
         &self,
         user: &dyn Rights,
@@ -189,26 +184,30 @@ impl Checks<'_> {
         refusals: &mut Refusals,
     ) -> Result<(), CoreError> {
         let bucket = &self.restore.bucket;
-        let Some(wanted) = row.attributes.clone().filter(|_| bucket.posix_permissions && row.has_mode()) else {
+        if !bucket.posix_permissions || !row.has_mode() && !before.is_some_and(KeyRow::has_mode) {
             return Ok(());
-        };
+        }
         let caller = self.caller(user)?;
         if controls(&caller, bucket) || caller.is(owner_of(row, bucket)) {
+            return Ok(());
+        }
+        let present = before.filter(|it| it.has_mode() && !caller.is(owner_of(it, bucket)));
+        // A directory's ACL also has default entries.
+        if !row.is_directory() && present.is_some_and(|present| modes::is_within(row, present)) {
             return Ok(());
         }
         let inherit = if row.is_directory() { inherit::for_directory } else { inherit::for_file };
         let inherited = inherit(bucket, &self.existing_ancestors()?, None);
         let held = [inherited.as_ref(), before.and_then(|it| it.attributes.as_ref())];
-        let mut limited = posix_acl_within(wanted.clone(), &held, |name| caller.is(name));
-        let is_limit = |it: &&KeyRow| it.has_mode() && !caller.is(owner_of(it, bucket));
-        if let Some(present) = before.filter(is_limit).and_then(|it| it.attributes.as_ref()) {
-            let shared = if present.group == wanted.group { GROUP | OTHERS } else { OTHERS };
-            limited.mode = ((wanted.mode - 1) & (!(GROUP | OTHERS) | (present.mode - 1) & shared)) + 1;
+        let attributes = row.attributes.clone().map(|it| modes::posix_acl_within(it, &held, |name| caller.is(name)));
+        let mut limited = KeyRow { attributes, ..row.clone() };
+        if let Some(present) = present.filter(|present| !modes::is_within(&limited, present)) {
+            limited.attributes = Some(modes::within_both(&limited, row, present));
         }
-        if limited != wanted {
+        if limited != *row {
             let cause = Error::new(ErrorCode::PermissionDenied, "only its owner may give others more access");
             refusals.allows("mode or POSIX ACL was", Err(cause.into()))?;
-            row.attributes = Some(limited);
+            *row = limited;
         }
         Ok(())
     }
