@@ -43,15 +43,22 @@ pub async fn delete_snapshots(cluster: &Cluster, bucket: &om::BucketAddress) -> 
     Ok(())
 }
 
+/// Aborts a page of multipart uploads, which faults leave unfinished.
+pub async fn abort_uploads(cluster: &Cluster, bucket: &om::BucketAddress) -> Result<(), Error> {
+    let (client, ctx) = (cluster.admin(), cluster.context(TIMEOUT));
+    let request = om::ListUploads { bucket: Some(bucket.clone()), ..Default::default() };
+    for om::UploadInfo { key, upload, .. } in client.list_uploads(&ctx, request).await?.uploads {
+        client.abort_upload(&ctx, om::AbortUpload { bucket: Some(bucket.clone()), key, upload }).await?;
+    }
+    Ok(())
+}
+
 /// Deletes a page each of snapshots, uploads and versions. Returns the error of a version that is still locked.
 async fn delete_contents(cluster: &Cluster, bucket: &om::BucketAddress) -> Result<Option<Error>, Error> {
     let (client, ctx) = (cluster.admin(), cluster.context(TIMEOUT));
     delete_snapshots(cluster, bucket).await?;
+    abort_uploads(cluster, bucket).await?;
     let address = || Some(bucket.clone());
-    let request = om::ListUploads { bucket: address(), ..Default::default() };
-    for om::UploadInfo { key, upload, .. } in client.list_uploads(&ctx, request).await?.uploads {
-        client.abort_upload(&ctx, om::AbortUpload { bucket: address(), key, upload }).await?;
-    }
     let page = client.list_versions(&ctx, om::ListVersions { bucket: address(), ..Default::default() }).await?;
     let (keys, versions): (Vec<_>, Vec<_>) =
         page.versions.into_iter().filter_map(|version| version.info).map(|info| (info.key, info.version)).unzip();

@@ -112,6 +112,7 @@ impl Restores {
         for bucket in buckets.into_iter().filter_map(|info| info.address) {
             if self.kind == Kind::Directories {
                 cleanup::delete_snapshots(cluster, &bucket).await?;
+                cleanup::abort_uploads(cluster, &bucket).await?;
                 let (fs, root) = (FileSystem::new(client.clone(), Root::Volumes), ResolvedPath::In(bucket, "".into()));
                 fs.delete(&cluster.context(TIMEOUT), &root, true).await?;
             } else {
