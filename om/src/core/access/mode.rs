@@ -105,10 +105,9 @@ impl<'a> Inode<'a> {
     /// Returns the mode without the bits that would give anybody but an owner more than `limit` does.
     pub fn mode_within(&self, limit: &Self) -> u32 {
         let ([users, groups], [limit_users, limit_groups]) = (self.classes(), limit.classes());
-        // A caller may be in any group, and so may have only what all of them have.
-        let least = limit_groups.values().fold(limit.mode, |least, bits| least & bits);
+        // The permissions of others do not stand in for a missing entry, because an outsider lacks them.
         let excess = |own: &Class<'_>, limits: &Class<'_>| {
-            own.iter().fold(0, |excess, (name, bits)| excess | bits & !limits.get(name).unwrap_or(&least))
+            own.iter().fold(0, |excess, (name, bits)| excess | bits & !limits.get(name).unwrap_or(&0))
         };
         let withheld = |own: &Class<'_>, limits: &Class<'_>| {
             limits.iter().filter(|(name, _)| !own.contains_key(*name)).fold(0, |withheld, (_, bits)| withheld | !bits)
@@ -176,6 +175,33 @@ pub(super) fn access_name(bits: u32) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_narrowed_mode_allows_nobody_more_than_its_limit() {
+        let acls = ["", "user:bob:r--,group::---", "user:bob:---,group::r--", "group::r--,group:b:---", "group:b:r--"];
+        let inodes = || {
+            let pairs = acls.into_iter().flat_map(|acl| ["a", "b"].map(|group| (acl.as_bytes(), group)));
+            pairs.flat_map(|(acl, group)| {
+                [0, 0o4, 0o40, 0o44].map(|mode| Inode { owner: "ann", group, mode, is_directory: false, acl })
+            })
+        };
+        let callers = ["bob", "eve"].into_iter().flat_map(|user| {
+            ["", "a", "b", "a b"].map(|groups| Caller {
+                user: user.into(),
+                groups: groups.split_whitespace().map(str::to_owned).collect(),
+                ..Caller::default()
+            })
+        });
+        for (caller, is_outsider) in callers.flat_map(|caller| [(caller.clone(), false), (caller, true)]) {
+            for limit in inodes().filter(|limit| !limit.allows(&caller, is_outsider, READ)) {
+                assert_eq!(limit.mode_within(&limit), limit.mode);
+                for inode in inodes() {
+                    let narrowed = Inode { mode: inode.mode_within(&limit), ..inode };
+                    assert!(!narrowed.allows(&caller, is_outsider, READ), "{narrowed} within {limit}: {caller:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn an_unconfirmed_group_allows_nothing_and_still_denies() {
