@@ -62,7 +62,6 @@ async fn nobody_gains_access_through_the_restore_of_a_writer() {
         }
         let (old, new) = ((rng.below(6) != 0).then(|| draw(&rng, READ)), draw(&rng, WRITE));
         let text = format!("seed {seed}: {old:?} over {new:?}");
-        let has_mode = old.is_some();
         lake.expect("alice", [put(FILE), chmod("d", 0o777)].map(|op| (op, true))).await;
         lake.expect("root", old.map(Op::SetAttributes).into_iter().chain([snapshot()]).map(|op| (op, true))).await;
         let source = access(&lake).await;
@@ -74,7 +73,7 @@ async fn nobody_gains_access_through_the_restore_of_a_writer() {
         let restored = access(&lake).await;
         assert!(causes.iter().all(|it| it.contains("its mode or POSIX ACL was not restored")), "{text}: {causes:?}");
         assert!(restored.is_subset(&present), "{text}: {restored:?} exceeds {present:?}");
-        assert!(!has_mode || restored.is_subset(&source), "{text}: {restored:?} exceeds {source:?}");
+        assert!(restored.is_subset(&source), "{text}: {restored:?} exceeds {source:?}");
         assert!(!causes.is_empty() || restored == source, "{text}: {restored:?} is reported as {source:?}");
     }
 }

@@ -1,6 +1,7 @@
 //! Narrows the mode and the POSIX ACL that a restore brings back, for a user who may not change them.
 
 use ozone_common::name::POSIX_ACL;
+use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use super::lossy;
 use crate::core::access::Inode;
@@ -21,10 +22,13 @@ pub(super) fn is_within(row: &KeyRow, limit: &KeyRow) -> bool {
 
 /// Returns the attributes of `row`, changed to give nobody more than `source` or `present` does. `row` must be within
 /// `source`. If the owner has only narrowed the permissions, the present ones stay whole.
-pub(super) fn within_both(row: &KeyRow, source: &KeyRow, present: &KeyRow) -> AttributesRow {
+pub(super) fn within_both(row: &KeyRow, source: &KeyRow, present: &KeyRow, is_shared: bool) -> AttributesRow {
     let mut attributes = row.attributes.clone().unwrap_or_default();
-    if source.has_mode() && !is_within(present, source) {
-        let mode = inode_and_mode(row).0.mode_within(&inode_and_mode(present).0);
+    if !source.has_mode() || !is_within(present, source) {
+        // A default mode gives the group and others their permissions only in a shared bucket.
+        let default = if row.is_directory() { DIRECTORY_MODE } else { FILE_MODE };
+        let own = attributes.mode.checked_sub(1).unwrap_or(if is_shared { default } else { default & 0o700 });
+        let mode = Inode::new("", row).with_mode(own).mode_within(&inode_and_mode(present).0);
         return AttributesRow { mode: mode + 1, has_chosen_default_mode: false, ..attributes };
     }
     let AttributesRow { mode, group, extended, has_chosen_default_mode, .. } =
@@ -59,4 +63,20 @@ pub(super) fn posix_acl_within(
         acl.value = Vec::from_iter(lossy(&acl.value).split(',').map(limited)).join(",").into();
     }
     attributes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_without_a_mode_takes_no_permissions_from_the_file_that_replaced_it() {
+        let object = KeyRow { generation: 1, ..KeyRow::default() };
+        let attributes = AttributesRow { mode: 0o664 + 1, group: "other".into(), ..AttributesRow::default() };
+        let present = KeyRow { attributes: Some(attributes), ..object.clone() };
+        for (is_shared, mode) in [(false, 0o600), (true, 0o604)] {
+            let expected = AttributesRow { mode: mode + 1, ..AttributesRow::default() };
+            assert_eq!(within_both(&object, &object, &present, is_shared), expected);
+        }
+    }
 }

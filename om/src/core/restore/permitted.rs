@@ -202,7 +202,7 @@ impl Checks<'_> {
         let attributes = row.attributes.clone().map(|it| modes::posix_acl_within(it, &held, |name| caller.is(name)));
         let mut limited = KeyRow { attributes, ..row.clone() };
         if let Some(present) = present.filter(|present| !modes::is_within(&limited, present)) {
-            limited.attributes = Some(modes::within_both(&limited, row, present));
+            limited.attributes = Some(modes::within_both(&limited, row, present, bucket.is_shared()));
         }
         if limited != *row {
             let cause = Error::new(ErrorCode::PermissionDenied, "only its owner may give others more access");
