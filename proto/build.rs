@@ -81,6 +81,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Unboxed, these rare messages would enlarge all others.
     let builder = tonic_prost_build::configure()
         .boxed(".ozone.om.v1.OmRequest.op.apply_mirror")
+        .boxed(".ozone.om.v1.CommitKey.shared")
+        .boxed(".ozone.om.v1.CommitPart.shared")
+        .boxed(".ozone.om.v1.SyncFile.shared")
         .boxed(".ozone.om.v1.VerifySite.own")
         .boxed(".ozone.om.v1.SiteVerified.found")
         .boxed(".ozone.om.v1.MirrorReply.access")

@@ -89,6 +89,7 @@ const fn status(code: ErrorCode) -> StatusCode {
         | BucketChanged
         | KeyAlreadyExists
         | KeyChanged
+        | SourceChanged
         | PreconditionFailed
         | NotAFile
         | NotADirectory

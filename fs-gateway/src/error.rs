@@ -109,6 +109,7 @@ impl Exception {
             | E::TooLarge
             | E::LinkLoop
             | E::KeyChanged
+            | E::SourceChanged
             | E::PreconditionFailed
             | E::MetadataTooLarge
             | E::ObjectLocked

@@ -319,7 +319,7 @@ fn commit_command(
         bucket: None,
         key,
         length: blocks.iter().map(|block| block.length).sum(),
-        data: Data::Blocks { blocks, grants },
+        data: Data::Blocks { shared: None, blocks, grants },
         intent: Intent::put("root", ObjectMetadata { content_type: 2, ..ObjectMetadata::default() }),
         conditions: Conditions::default(),
         members: 1,

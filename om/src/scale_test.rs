@@ -206,6 +206,7 @@ async fn small_file_key_stays_within_disk_budget() {
                 data: Data::Blocks {
                     blocks: vec![Block { id, epoch: 1, length: 4096, crc32c: hash(n) as u32 }],
                     grants: vec![GrantId(grant.id)],
+                    shared: None,
                 },
                 intent: Intent::put(
                     "root",

@@ -288,7 +288,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
         | E::TooManySnapshots
         | E::PrefixNotFound => S::InternalError,
         // The object was repeatedly replaced between the lookup and the first byte.
-        E::KeyChanged => S::ServiceUnavailable,
+        E::KeyChanged | E::SourceChanged => S::ServiceUnavailable,
         E::PreconditionFailed => S::PreconditionFailed,
         E::MetadataTooLarge => S::MetadataTooLarge,
         E::UploadNotFound => S::NoSuchUpload,

@@ -502,7 +502,7 @@ fn forecast_needs_a_day_of_growth() {
 #[test]
 fn used_space_is_split_without_a_gap() {
     let mut evidence = healthy();
-    let counted = Space { live: 60, versions: 30, snapshots: 20, uploads: 10, deleting: 5, pins: Vec::new() };
+    let counted = Space { saved: 0, live: 60, versions: 30, snapshots: 20, uploads: 10, deleting: 5, pins: Vec::new() };
     evidence.space = Ok(counted);
     scm(&mut evidence).nodes.iter_mut().for_each(|node| node.volumes[0].dead_bytes = 2);
     switch_off(&mut evidence, "DECOMMISSIONED");

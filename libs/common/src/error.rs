@@ -104,6 +104,8 @@ codes! {
     InvalidKeyName = 122, "INVALID_KEY_NAME", Never;
     /// The key's generation differs from the generation in the request.
     KeyChanged = 123, "KEY_CHANGED", AfterRefresh;
+    /// The source of a copy no longer has the blocks that the commit was to share.
+    SourceChanged = 185, "SOURCE_CHANGED", Never;
     /// A precondition of the request is not met.
     PreconditionFailed = 124, "PRECONDITION_FAILED", Never;
     /// The user metadata exceeds the maximum size.

@@ -141,7 +141,7 @@ mod tests {
     fn read(segments: &[Segment], stored: &Bytes, range: Range<u64>, fragment_size: usize) -> Result<Vec<u8>, Error> {
         let mut segments = segments.to_vec();
         assert!(!segment::has_keys(&segments, &range));
-        segment::derive_keys(&mut segments, &range, &data_key(), "");
+        segment::derive_keys(&mut segments, &range, &data_key(), "").unwrap();
         let length: u64 = segments.iter().map(|segment| segment.length).sum();
         assert_eq!(segment::has_keys(&segments, &range), range.end <= length);
         let (mut decryptor, needed) = FrameDecryptor::new(&segments, &range)?;

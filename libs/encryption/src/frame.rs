@@ -9,7 +9,7 @@ use ozone_common::{Error, ErrorCode};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use crate::wrap::DataKey;
+use crate::wrap::{self, DataKey};
 
 /// The number of plaintext bytes in every frame except the last.
 pub const FRAME_LEN: usize = 64 << 10;
@@ -17,7 +17,10 @@ pub const FRAME_LEN: usize = 64 << 10;
 pub const TAG_LEN: usize = 16;
 /// The length of a salt in bytes.
 pub const SALT_LEN: usize = 16;
+/// The length in bytes of the result of [`FrameKey::wrap`], which a segment stores in place of a salt.
+pub const WRAPPED_KEY_LEN: usize = wrap::SALT_LEN + 32 + TAG_LEN;
 const HKDF_INFO: &[u8] = b"ozone object frames v1";
+const WRAP_INFO: &[u8] = b"ozone shared frame key v1";
 
 /// Returns the stored length of a segment that has `length` bytes of plaintext.
 pub const fn stored_length(length: u64) -> u64 {
@@ -48,6 +51,30 @@ impl FrameKey {
         let filled = secret.expand(&info, &AES_256_GCM).and_then(|output| output.fill(&mut key));
         filled.expect("one key is within HKDF's output limit");
         key.into()
+    }
+
+    /// Wraps the key of a segment for a copy that shares the segment's blocks, and has its own data key and context.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if `key` is not 32 bytes long.
+    pub fn wrap(data_key: &DataKey, key: &[u8], context: &str, rng: &dyn Rng) -> Result<Bytes, Error> {
+        if key.len() != AES_256_GCM.key_len() {
+            return Err(Error::invalid("the key of a shared segment is missing or malformed"));
+        }
+        Ok(wrap::seal(data_key.bytes(), &[WRAP_INFO, context.as_bytes()], key, rng))
+    }
+
+    /// Returns the key of a stored segment, which has either a salt or a result of [`FrameKey::wrap`].
+    ///
+    /// # Errors
+    /// `Corrupt` if a wrapped key was modified, or belongs to another data key or context.
+    pub(crate) fn of_stored(data_key: &DataKey, salt: &[u8], context: &str) -> Result<Bytes, Error> {
+        if salt.len() != WRAPPED_KEY_LEN {
+            return Ok(Self::derive(data_key, salt, context));
+        }
+        let key = wrap::open(data_key.bytes(), &[WRAP_INFO, context.as_bytes()], salt);
+        key.map(Bytes::from)
+            .ok_or_else(|| Error::new(ErrorCode::Corrupt, "failed to unwrap the key of a shared segment"))
     }
 
     /// Creates a key from the result of [`FrameKey::derive`].
@@ -191,6 +218,19 @@ pub(crate) mod tests {
         assert!(!decrypts(key(1), 1, false, &[]) && !decrypts(key(1), 1, false, &frames[1][1..]));
     }
 
+    #[test]
+    fn a_wrapped_key_opens_only_with_its_data_key_and_context() {
+        let rng = ozone_common::env::SeededRng::new(1);
+        let [own, other] = [7, 8].map(|byte| DataKey::new(vec![byte; 32]));
+        let wrapped = FrameKey::wrap(&own, &[3; 32], "{}", &rng).unwrap();
+        assert_eq!(FrameKey::of_stored(&own, &wrapped, "{}").unwrap(), [3; 32][..]);
+        assert_ne!(FrameKey::wrap(&own, &[3; 32], "{}", &rng).unwrap(), wrapped);
+        for (data_key, context) in [(&other, "{}"), (&own, "")] {
+            assert_eq!(FrameKey::of_stored(data_key, &wrapped, context).unwrap_err().code, ErrorCode::Corrupt);
+        }
+        assert_eq!(FrameKey::wrap(&own, &[], "", &rng).unwrap_err().code, ErrorCode::InvalidArgument);
+    }
+
     /// Checks the example in docs/internals/formats/encrypted-object.md, because stored objects must stay readable
     /// forever.
     #[test]
@@ -209,5 +249,7 @@ pub(crate) mod tests {
         let frames = encrypt_frames(key(), b"hello", 5);
         assert_eq!((frames.len(), hex::encode(&frames[0])), (1, hex::encode(example("frame"))));
         assert_eq!(key().decrypt(0, true, BytesMut::from(&frames[0][..])).unwrap(), "hello");
+        let shared = FrameKey::of_stored(&data_key, &example("shared-key"), "").unwrap();
+        assert_eq!(shared, FrameKey::derive(&data_key, &example("salt"), ""));
     }
 }

@@ -14,7 +14,7 @@ pub mod segment;
 pub mod wrap;
 
 pub use decrypt::FrameDecryptor;
-pub use frame::{FRAME_LEN, FrameEncryptor, FrameKey, SALT_LEN, generate_salt, stored_length};
+pub use frame::{FRAME_LEN, FrameEncryptor, FrameKey, SALT_LEN, WRAPPED_KEY_LEN, generate_salt, stored_length};
 pub use wrap::DataKey;
 
 /// The value of `Encryption::kind` for an object whose master key belongs to the cluster.

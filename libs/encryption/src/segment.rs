@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ozone_common::Error;
 use ozone_proto::om::v1::{KeyFound, Segment};
 
 use crate::frame::{FRAME_LEN, FrameKey, stored_length};
@@ -64,10 +65,19 @@ pub fn stored_range(segments: &[Segment], range: &Range<u64>) -> Range<u64> {
 }
 
 /// Sets the keys of the segments that a read of the plaintext `range` needs.
-pub fn derive_keys(segments: &mut [Segment], range: &Range<u64>, data_key: &DataKey, context: &str) {
+///
+/// # Errors
+/// `Corrupt` if the wrapped key of a shared segment is damaged.
+pub fn derive_keys(
+    segments: &mut [Segment],
+    range: &Range<u64>,
+    data_key: &DataKey,
+    context: &str,
+) -> Result<(), Error> {
     for Overlap { index, .. } in overlaps(segments, range) {
-        segments[index].key = FrameKey::derive(data_key, &segments[index].salt, context);
+        segments[index].key = FrameKey::of_stored(data_key, &segments[index].salt, context)?;
     }
+    Ok(())
 }
 
 /// Returns whether all segments that a read of the plaintext `range` needs are listed and have their keys.

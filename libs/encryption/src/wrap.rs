@@ -8,7 +8,7 @@ use ozone_common::env::Rng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-const SALT_LEN: usize = 16;
+pub(crate) const SALT_LEN: usize = 16;
 const HKDF_INFO: &[u8] = b"ozone wrapped key v1";
 
 /// The secret from which an object's frame keys are derived.
@@ -39,10 +39,10 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// Derives the key that wraps one data key. Each salt yields a different key, so a constant nonce is safe.
-fn wrapping_key(master: &[u8; 32], salt: &[u8]) -> LessSafeKey {
-    let secret = Salt::new(HKDF_SHA256, salt).extract(master);
-    let key = secret.expand(&[HKDF_INFO], &AES_256_GCM).expect("one key is within HKDF's output limit");
+/// Derives the key that wraps one other key. Each salt yields a different key, so a constant nonce is safe.
+fn wrapping_key(secret: &[u8], info: &[&[u8]], salt: &[u8]) -> LessSafeKey {
+    let secret = Salt::new(HKDF_SHA256, salt).extract(secret);
+    let key = secret.expand(info, &AES_256_GCM).expect("one key is within HKDF's output limit");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
@@ -50,24 +50,34 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-/// Generates a data key, and returns it with its wrapped form: salt ‖ encrypted key ‖ tag.
-pub fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
-    let data_key = DataKey::random(rng);
+/// Wraps `key` with `secret`, for the purpose `info`. Returns salt ‖ encrypted key ‖ tag.
+pub(crate) fn seal(secret: &[u8], info: &[&[u8]], key: &[u8], rng: &dyn Rng) -> Bytes {
     let mut wrapped = vec![0; SALT_LEN];
     rng.fill(&mut wrapped);
-    let key = wrapping_key(master, &wrapped);
-    let mut ciphertext = data_key.0.clone();
-    key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut ciphertext).expect("32 bytes is within GCM's input limit");
+    let mut ciphertext = key.to_vec();
+    let sealed = wrapping_key(secret, info, &wrapped).seal_in_place_append_tag(nonce(), Aad::empty(), &mut ciphertext);
+    sealed.expect("a key is within GCM's input limit");
     wrapped.extend_from_slice(&ciphertext);
-    (data_key, wrapped.into())
+    wrapped.into()
+}
+
+/// Reverses [`seal`]. Returns `None` if `wrapped` is corrupt, or has another secret or purpose.
+pub(crate) fn open(secret: &[u8], info: &[&[u8]], wrapped: &[u8]) -> Option<Vec<u8>> {
+    let (salt, ciphertext) = wrapped.split_at_checked(SALT_LEN)?;
+    let mut ciphertext = ciphertext.to_vec();
+    Some(wrapping_key(secret, info, salt).open_in_place(nonce(), Aad::empty(), &mut ciphertext).ok()?.to_vec())
+}
+
+/// Generates a data key, and returns it with its wrapped form.
+pub fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
+    let data_key = DataKey::random(rng);
+    let wrapped = seal(master, &[HKDF_INFO], &data_key.0, rng);
+    (data_key, wrapped)
 }
 
 /// Unwraps a data key. Returns `None` if it is corrupt or was wrapped with a different master key.
 pub fn unwrap(master: &[u8; 32], wrapped: &[u8]) -> Option<DataKey> {
-    let (salt, ciphertext) = wrapped.split_at_checked(SALT_LEN)?;
-    let mut ciphertext = ciphertext.to_vec();
-    let bytes = wrapping_key(master, salt).open_in_place(nonce(), Aad::empty(), &mut ciphertext).ok()?;
-    Some(DataKey(bytes.to_vec()))
+    open(master, &[HKDF_INFO], wrapped).map(DataKey)
 }
 
 #[cfg(test)]

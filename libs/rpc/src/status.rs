@@ -105,6 +105,7 @@ pub(crate) fn grpc_code(code: ErrorCode) -> Code {
         | E::InvalidBucketState
         | E::BucketChanged
         | E::KeyChanged
+        | E::SourceChanged
         | E::PreconditionFailed
         | E::GrantExpired
         | E::LeaseHeld

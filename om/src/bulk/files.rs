@@ -70,7 +70,7 @@ impl Commands<'_> {
             lease,
             offset: 0,
             length: data.len() as u64,
-            segment: None,
+            segments: Vec::new(),
             data: Data::Inline(data),
             close: true,
             replace_content: false,

@@ -2,7 +2,7 @@
 //! use them.
 //!
 //! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted` or
-//!   `pinned`, or an unused ID of a live grant. A shared block has exactly as many further slices as its row counts.
+//!   `pinned`, or an unused ID of a live grant. A shared block has exactly as many further slices as its rows count.
 //! - *Pins*: every window has a hold, and holds the rows of `pinned` that it owns. Each owner's share is the sum of its
 //!   rows. The running totals in `deleted` ascend.
 //! - *Granted once*: every used block of a live grant is referenced or freed, and no two live grants share a block.
@@ -44,6 +44,7 @@ use super::fsck::tallies::Tally;
 use super::fsck::usage::UsageErrors;
 use super::statistics::invariants::{self as statistics, is_statistics_key, without_statistics};
 use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::copied::{self, CopiedRow};
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::event;
@@ -56,7 +57,7 @@ use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::pinned::{self, PinnedRow};
 use crate::tables::setting;
-use crate::tables::shared::{self, SharedRow};
+use crate::tables::shared::{self, Lineage, SharedRow};
 use crate::tables::snapshot::{self, Scope, SnapshotRow};
 use crate::tables::upload::{self, UploadRow};
 use crate::tables::usage::{self, UsageRow};
@@ -251,12 +252,22 @@ impl Checker {
 
     fn load_shared_blocks(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, shared::TABLE)? {
-            let (id, rest) = split_u64(shared::TABLE, &row_key)?;
+            let lineage = Lineage::from_key(&row_key)?;
             let row: SharedRow = decode(shared::TABLE, row_value)?;
-            self.extra_owners.insert(split_u64(shared::TABLE, rest)?.0, row.extra_owners);
-            if bucket::by_id(view, BucketId(id))?.is_some() {
-                self.usage.entry((id, 0)).or_default().shared_bytes += row.bytes;
+            *self.extra_owners.entry(lineage.block).or_default() += row.extra_owners;
+            if bucket::by_id(view, lineage.bucket)?.is_some() {
+                self.usage.entry((lineage.bucket.get(), 0)).or_default().shared_bytes += row.bytes;
             }
+        }
+        let mut saved = 0;
+        for (row_key, row_value) in rows(view, copied::TABLE)? {
+            let row: CopiedRow = decode(copied::TABLE, row_value)?;
+            *self.extra_owners.entry(split_u64(copied::TABLE, &row_key)?.0).or_default() += row.copies;
+            saved += row.saved_bytes();
+        }
+        let counted = meta::get(view, GlobalCounter::CopiedBytes)?;
+        if counted != saved {
+            self.violations.push(format!("copies save {saved} bytes, but the counter is {counted}"));
         }
         Ok(())
     }

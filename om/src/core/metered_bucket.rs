@@ -209,7 +209,7 @@ impl MeteredBucket {
 
     pub fn try_append(&mut self, key: &str, length: u64) -> std::result::Result<Block, ErrorCode> {
         let (block, grant) = self.block(length);
-        let data = Data::Blocks { blocks: vec![block], grants: vec![grant] };
+        let data = Data::Blocks { blocks: vec![block], grants: vec![grant], shared: None };
         let empty = put(self.address.clone(), key.as_bytes(), "o", "");
         self.try_run(Command::CommitKey(CommitKey { intent: Intent::Append { checksum: None }, length, data, ..empty }))
             .map(|_| block)
@@ -238,8 +238,8 @@ impl MeteredBucket {
             lease,
             offset,
             length,
-            segment: None,
-            data: Data::Blocks { blocks: vec![block], grants: vec![grant] },
+            segments: Vec::new(),
+            data: Data::Blocks { blocks: vec![block], grants: vec![grant], shared: None },
             close: false,
             replace_content: false,
             replaced_blocks,
@@ -270,6 +270,7 @@ impl MeteredBucket {
         let (block, grant) = (length != 0).then(|| self.block(stored)).unzip();
         let salt = if upload.is_encrypted { u128::from(part).to_be_bytes().to_vec().into() } else { Bytes::new() };
         self.run(Command::CommitPart(CommitPart {
+            shared: None,
             holder: client(0),
             address: self.address.clone(),
             key: name(upload.key.as_bytes()),

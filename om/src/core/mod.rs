@@ -13,14 +13,13 @@ pub mod command;
 pub mod invariants;
 
 pub(crate) mod access;
+pub(crate) mod blocks;
 pub(crate) mod buckets;
 pub(crate) mod cluster_pair;
 pub(crate) mod directories;
 pub(crate) mod event;
 pub(crate) mod files;
-mod freed;
 pub(crate) mod fsck;
-mod grants;
 pub(crate) mod identity;
 mod keys;
 pub(crate) mod lifecycle;
@@ -31,7 +30,6 @@ pub(crate) mod queries;
 pub(crate) mod ranger;
 pub(crate) mod recent_rows;
 pub(crate) mod restore;
-mod sharing;
 pub(crate) mod site;
 pub(crate) mod snapshots;
 pub(crate) mod statistics;
@@ -57,6 +55,7 @@ use ozone_consensus::executor::{Effects, Executor, Stamp};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_response::Op;
 
+use blocks::{grant, purge};
 pub(crate) use buckets::shard::ShardMap;
 use buckets::{bucket, replication, setting, shard, volume};
 use command::{Command, CommandRequest, RequiredAccess, Space};
@@ -64,13 +63,12 @@ pub use directories::cache::DirectoryCache;
 use directories::tree;
 pub use event::DropReason;
 use files::{attributes, file};
-use grants::grant;
 pub(crate) use identity::secret::describe as describe_secret;
 use identity::{acl, delegation, policy, secret, tenant};
 pub(crate) use keys::encryption;
 use keys::{key, metadata, rewrite};
 pub use limits::Limits;
-use maintenance::{purge, rollback, time_repair};
+use maintenance::{rollback, time_repair};
 pub(crate) use multipart::checksum::value_length as checksum_length;
 use multipart::upload;
 pub(crate) use multipart::upload::upload_not_found;
@@ -332,7 +330,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::ChangeTenantUser { tenant, user, change, new_secret } => {
             tenant::change(tx, &tenant, &user, change, new_secret)
         }
-        Command::ChangePins(change) => maintenance::pin::change(tx, change),
+        Command::ChangePins(change) => blocks::pin::change(tx, change),
         Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
         Command::Purged { from, through } => purge::remove_purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),

@@ -16,13 +16,14 @@ use ozone_consensus::executor::{Effects, Stamp};
 use ozone_kvstore::{Batch, Read};
 use ozone_proto::om::v1::{OmResponse, SiteRole, om_response::Op};
 
+use super::blocks::freed::Freed;
+use super::blocks::owners::Owners;
+use super::blocks::per_user::UserCounts;
 use super::buckets::link;
 use super::buckets::quota::{self, BucketQuota, Margin};
 use super::command::{Address, Caller};
 use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
-use super::freed::Freed;
-use super::grants::per_user::UserCounts;
 use super::lifecycle::index::Updates;
 use super::site::queue::Erased;
 use super::site::roles::Writer;
@@ -37,7 +38,6 @@ use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::meta;
 use crate::tables::open;
-use crate::tables::shared::SharedRow;
 use crate::tables::snapshot::{self, ScopeRow};
 use crate::tables::statistics::{self, Node};
 use crate::tables::usage::{self, UsageRow};
@@ -60,7 +60,7 @@ pub(crate) struct Tx<'a> {
     pub hints: Vec<Hint>,
     pub(super) freed: Freed,
     /// The blocks whose owners this command has changed.
-    pub(super) shared_blocks: BTreeMap<(BucketId, u64), SharedRow>,
+    pub(super) owners: Owners,
     freed_uploads: u16,
     freed_directories: u16,
     new_directories: u16,
@@ -199,7 +199,7 @@ impl<'a> Tx<'a> {
             batch: Batch::new(),
             hints: Vec::new(),
             freed: Freed::new(stamp.now_ms.saturating_add(settings.read_token_ttl_ms)),
-            shared_blocks: BTreeMap::new(),
+            owners: Owners::default(),
             freed_uploads: 0,
             freed_directories: 0,
             new_directories: 0,
@@ -234,7 +234,7 @@ impl<'a> Tx<'a> {
     /// Returns whether this command has reached its size limits and should leave remaining work to the next command.
     pub fn is_full(&self) -> bool {
         self.freed.span_count > FREED_MAX
-            || self.batch.size() + self.shared_blocks.len() * SHARED_ROW_BYTES > ROWS_BYTES_MAX
+            || self.batch.size() + self.owners.row_count() * SHARED_ROW_BYTES > ROWS_BYTES_MAX
     }
 
     /// Returns the row of a bucket, following links, and records the bucket's quotas and latest snapshot.
@@ -325,7 +325,7 @@ impl<'a> Tx<'a> {
         Ok(self.bucket_state(bucket)?.has_default_encryption)
     }
 
-    /// Returns whether a block of a bucket may have several owners.
+    /// Returns whether a restore may have shared a block in a bucket.
     pub fn shares_blocks(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(!self.bucket_state(bucket)?.has_only_own_blocks)
     }
@@ -576,7 +576,7 @@ impl<'a> Tx<'a> {
         self.update_expiry_index()?;
         self.finish_periods()?;
         self.write_freed()?;
-        self.write_shared_blocks();
+        std::mem::take(&mut self.owners).write(self.view, &mut self.batch)?;
         self.record_changed_directories()?;
         self.update_volume_usage()?;
         for (id, row) in &self.usage {

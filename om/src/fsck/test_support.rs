@@ -255,7 +255,7 @@ impl State {
             bucket: None,
             key,
             length: BLOCK_LENGTH,
-            data: Data::Blocks { blocks, grants },
+            data: Data::Blocks { blocks, grants, shared: None },
             intent: if append {
                 Intent::Append { checksum: None }
             } else {
@@ -276,6 +276,7 @@ impl State {
         let id = blocks[0].id;
         self.uploads.push((address.clone(), key.clone(), upload));
         self.run(Command::CommitPart(CommitPart {
+            shared: None,
             holder: WRITER,
             address,
             key,
@@ -334,8 +335,8 @@ impl State {
             lease: row.lease,
             offset: row.length - replaced_blocks * BLOCK_LENGTH,
             length: BLOCK_LENGTH,
-            segment: None,
-            data: Data::Blocks { blocks, grants },
+            segments: Vec::new(),
+            data: Data::Blocks { blocks, grants, shared: None },
             close: self.rng.below(4) != 0,
             replace_content: false,
             replaced_blocks: replaced_blocks as usize,

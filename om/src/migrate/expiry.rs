@@ -7,8 +7,8 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::SettingKind;
 
 use crate::core::CoreError;
+use crate::core::blocks::purge::next_rows;
 use crate::core::lifecycle::rules;
-use crate::core::maintenance::purge::next_rows;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::expiry::{self, BackfillRow};

@@ -3,7 +3,7 @@
 use ozone_common::id::BucketId;
 
 use crate::core::CoreError;
-use crate::core::maintenance::purge::next_rows;
+use crate::core::blocks::purge::next_rows;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};

@@ -148,6 +148,11 @@ pub(crate) const fn lists_owners(layout: u32) -> bool {
     layout >= 5
 }
 
+/// Returns whether copies share blocks at this layout version.
+pub(crate) const fn shares_copies(layout: u32) -> bool {
+    layout >= 5
+}
+
 /// Refuses a command that could write a form which the layout version lacks.
 pub(crate) fn admit_command(layout: u32, command: &Command) -> Result<(), Error> {
     match command {

@@ -9,7 +9,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::Read;
 
 use crate::core::CoreError;
-use crate::core::maintenance::purge::next_rows;
+use crate::core::blocks::purge::next_rows;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow, Layout};

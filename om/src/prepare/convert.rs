@@ -201,7 +201,7 @@ pub fn check_encryption(encryption: &om::Encryption) -> Result<(), Error> {
 /// Validates the salt from which the data's encryption key is derived. The salt is empty for unencrypted data.
 pub fn salt(bytes: Bytes) -> Result<Bytes, Error> {
     match bytes.len() {
-        0 | SALT_LENGTH => Ok(bytes),
+        0 | SALT_LENGTH | ozone_encryption::WRAPPED_KEY_LEN => Ok(bytes),
         length => Err(Error::invalid(format!("an encryption salt must be {SALT_LENGTH} bytes long, not {length}"))),
     }
 }
@@ -383,7 +383,7 @@ pub fn data(
         )),
         true => Ok(Data::Inline(inline)),
         false if !inline.is_empty() => Err(Error::invalid("a commit has inline bytes but is not marked as inline")),
-        false => Ok(Data::Blocks { blocks, grants: grants(grant_ids) }),
+        false => Ok(Data::Blocks { blocks, grants: grants(grant_ids), shared: None }),
     }
 }
 

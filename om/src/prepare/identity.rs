@@ -31,6 +31,11 @@ pub enum PeerKind {
 }
 
 impl PeerKind {
+    /// Returns whether the OM believes the process that it has applied S3's access rules.
+    pub(crate) const fn serves_s3(self) -> bool {
+        matches!(self, Self::S3Gateway | Self::SecretHolder)
+    }
+
     fn of(peer: &Peer) -> Self {
         match (peer.certificate().map(|subject| subject.role), peer.role) {
             (Some(CertificateRole::Admin), _) | (None, PeerRole::Client) => Self::Client,
@@ -131,7 +136,7 @@ impl Identity {
         let is_gateway =
             matches!(kind, PeerKind::S3Gateway | PeerKind::FsGateway | PeerKind::Console | PeerKind::SecretHolder);
         let client = claimed.filter(|_| is_gateway).unwrap_or_else(|| own_origin(peer, kind, &user));
-        let serves_s3 = matches!(kind, PeerKind::S3Gateway | PeerKind::SecretHolder);
+        let serves_s3 = kind.serves_s3();
         let has_admin_certificate =
             peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Admin && subject.id == user);
         let is_admin_user = has_admin_certificate || !user.is_empty() && admins.contains(&user);

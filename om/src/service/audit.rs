@@ -28,13 +28,25 @@ pub(super) struct AuditGuard<'a, L: Log> {
     wrapped: Option<Action>,
     resource: &'a Resource,
     items: Items,
-    /// The path of the object that an S3 client copies, or empty.
+    /// The path of the object that the client copies, or empty.
     copy_source: String,
     /// The key that a rename asks for.
     renamed_to: Option<Bytes>,
     /// Whether a gateway creates the bucket of `fs.root`, which it does during the first call of any user.
     creates_root: bool,
     is_finished: bool,
+}
+
+/// Returns the path of the object whose blocks a commit shares.
+fn shared_path(op: &om_request::Op) -> Option<String> {
+    let shared = match op {
+        om_request::Op::CommitKey(commit) => commit.shared.as_ref(),
+        om_request::Op::CommitPart(commit) => commit.shared.as_ref(),
+        om_request::Op::SyncFile(sync) => sync.shared.as_ref(),
+        _ => None,
+    }?;
+    let bucket = shared.bucket.as_ref()?;
+    Some(format!("/{}/{}/{}", bucket.volume, bucket.bucket, String::from_utf8_lossy(&shared.key)))
 }
 
 impl<'a, L: Log> AuditGuard<'a, L> {
@@ -51,7 +63,8 @@ impl<'a, L: Log> AuditGuard<'a, L> {
         };
         let items = Items::of(wrapped.as_ref().unwrap_or(op));
         let renamed_to = if let om_request::Op::RenameKey(request) = op { Some(request.to.clone()) } else { None };
-        let copy_source = copy_source.filter(|_| identity.protocol == Protocol::S3).unwrap_or_default();
+        let copy_source = copy_source.filter(|path| identity.protocol == Protocol::S3 && !path.is_empty());
+        let copy_source = copy_source.or_else(|| shared_path(op)).unwrap_or_default();
         let wrapped = wrapped.map(|op| operations::classify(&op).0);
         let creates_root =
             matches!(op, om_request::Op::CreateBucket(it) if it.root_mode.is_some()) && identity.is_fs_gateway();

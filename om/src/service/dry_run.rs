@@ -44,11 +44,14 @@ impl<L: Log> Om<L> {
             }
             Op::CommitPart(om::CommitPart { bucket, key, upload, part, length, .. }) => {
                 let commit = om::CommitPart { bucket, key, upload, part, length, ..Default::default() };
-                self.shared.check_commit(context, self.keys.part_commit(context, commit)?).await?;
+                self.shared
+                    .check_commit(context, Command::CommitPart(self.keys.checked_part(context, commit)?))
+                    .await?;
             }
             Op::SyncFile(om::SyncFile { bucket, lease, offset, length, epoch, .. }) => {
                 let sync = om::SyncFile { bucket, lease, offset, length, epoch, ..Default::default() };
-                let checked = self.shared.check_commit(context, self.files.sync_command(context, sync)?).await;
+                let checked =
+                    self.shared.check_commit(context, Command::SyncFile(self.files.checked_sync(context, sync)?)).await;
                 checked.map_err(|error| match error.code {
                     // A client of 0.3.0 would take this for an OM that lacks the check.
                     ErrorCode::NotSupported => Error::new(ErrorCode::PermissionDenied, error.message),

@@ -27,7 +27,9 @@ use crate::core::files::file;
 use crate::core::work::encryption::{KeyRequest, check_wanted, key_request};
 use crate::core::{CoreError, find_bucket};
 use crate::log::Log;
+use crate::migrate;
 use crate::prepare::convert;
+use crate::tables::LAYOUT;
 use crate::tables::key::{MetaRow, SegmentRow};
 
 /// LIMIT: maximum number of keys in one `IssueSegmentKeys`.
@@ -213,11 +215,20 @@ impl<L: Log> EncryptionService<L> {
         context: &Context<'_>,
         request: om::IssueSegmentKeys,
     ) -> Result<Bytes, Error> {
-        let om::IssueSegmentKeys { bucket, lease, encryption, count, work } = request;
+        let om::IssueSegmentKeys { bucket, lease, encryption, count, work, shared } = request;
         let address = convert::address(bucket)?;
         let target = &address.clone();
+        if shared.len() > SEGMENTS_MAX {
+            return Err(Error::invalid(format!(
+                "{} shared segments exceed the maximum of {SEGMENTS_MAX}",
+                shared.len()
+            )));
+        }
         if count > ISSUED_KEYS_MAX {
             return Err(Error::invalid(format!("request for {count} keys exceeds the maximum of {ISSUED_KEYS_MAX}")));
+        }
+        if !shared.is_empty() {
+            migrate::require_finalized(self.shared.log.layout()?.unwrap_or(LAYOUT), "sharing encrypted blocks")?;
         }
         let key = match (lease, encryption, work) {
             (_, earlier, Some(id)) => Some(Box::pin(self.work_data_key(id, earlier)).await?),
@@ -254,9 +265,15 @@ impl<L: Log> EncryptionService<L> {
             })
         };
         let segments = (0..count).map(issue).collect::<Result<_, Error>>()?;
+        let wrap = |om::Segment { length, key, .. }| {
+            let salt = FrameKey::wrap(&data_key, &key, &encryption.context, &*self.shared.env.rng)?;
+            let receipt = cluster_key::receipt(&self.access.key_ring, &salt)?;
+            Ok(om::Segment { length, salt, receipt, ..Default::default() })
+        };
+        let shared = shared.into_iter().map(wrap).collect::<Result<_, Error>>()?;
         // The caller may be unable to look the open file up, so do not describe it.
         let encryption = if lease == 0 { encryption } else { om::Encryption::default() };
-        Ok(reply(Op::SegmentKeys(om::SegmentKeys { encryption: Some(encryption), segments })))
+        Ok(reply(Op::SegmentKeys(om::SegmentKeys { encryption: Some(encryption), segments, shared })))
     }
 
     /// Adds the keys for the plaintext `range` to the lookup of an encrypted key. A failure is reported in the response,
@@ -271,10 +288,10 @@ impl<L: Log> EncryptionService<L> {
         let Some(encryption) = found.info.as_ref().and_then(|info| info.meta.as_ref()?.encryption.as_ref()) else {
             return;
         };
-        match self.unwrap_data_key(context, (scope, ServiceAction::Decrypt), encryption).await {
-            Ok(data_key) => segment::derive_keys(&mut found.segments, &range, &data_key, &encryption.context),
-            Err(error) => found.key_error = Some(error.into()),
-        }
+        let data_key = self.unwrap_data_key(context, (scope, ServiceAction::Decrypt), encryption).await;
+        let derived =
+            data_key.and_then(|key| segment::derive_keys(&mut found.segments, &range, &key, &encryption.context));
+        found.key_error = derived.err().map(Into::into);
     }
 
     /// Replaces the inline bytes of an encrypted file in the reply of `OpenFile` or `ResumeFile` with their plaintext.

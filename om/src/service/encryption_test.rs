@@ -63,7 +63,7 @@ fn meta(encryption: Option<om::Encryption>) -> Option<om::ObjectMeta> {
 
 /// Returns the commit of an inline value, encrypted as the client library does it.
 async fn encrypted_commit(fixture: &ServiceFixture, key: &'static str, text: &'static str) -> om::CommitKey {
-    let om::SegmentKeys { encryption, mut segments } = issue(fixture, count(1)).await.unwrap();
+    let om::SegmentKeys { encryption, mut segments, .. } = issue(fixture, count(1)).await.unwrap();
     let mut encryptor = FrameEncryptor::new(FrameKey::from_bytes(&std::mem::take(&mut segments[0].key)).unwrap());
     assert_eq!(encryptor.next_frame(&mut text.into()), None);
     segments[0].length = text.len() as u64;
@@ -230,7 +230,7 @@ async fn caller_gets_no_key_of_an_object_that_it_may_not_read() {
     for (op, code) in [
         (Op::CommitKey(om::CommitKey { segments: vec![borrowed], ..copy.clone() }), ErrorCode::PermissionDenied),
         (Op::CommitKey(om::CommitKey { segments: Vec::new(), ..copy.clone() }), ErrorCode::InvalidArgument),
-        (Op::SyncFile(om::SyncFile { segment, ..sync.clone() }), ErrorCode::PermissionDenied),
+        (Op::SyncFile(om::SyncFile { segments: Vec::from_iter(segment), ..sync.clone() }), ErrorCode::PermissionDenied),
         (Op::CommitPart(om::CommitPart { salt: encryption.salt, ..part }), ErrorCode::PermissionDenied),
         // Data and metadata must agree, or a reader would return ciphertext or fail.
         (Op::SyncFile(sync), ErrorCode::InvalidArgument),
@@ -301,7 +301,7 @@ async fn number_of_keys_and_of_segments_is_limited() {
     let fixture = fixture().await;
     set_default(&fixture, "AES256").await;
     assert_eq!(issue(&fixture, count(65)).await.unwrap_err().code, ErrorCode::InvalidArgument);
-    let om::SegmentKeys { encryption, segments } = issue(&fixture, count(64)).await.unwrap();
+    let om::SegmentKeys { encryption, segments, .. } = issue(&fixture, count(64)).await.unwrap();
     assert_eq!(segments.iter().map(|segment| &segment.salt).collect::<std::collections::BTreeSet<_>>().len(), 64);
 
     let (grant, segment) = (fixture.acquire_grant(2).await, om::Segment { length: 1, ..segments[0].clone() });
@@ -319,7 +319,7 @@ async fn number_of_keys_and_of_segments_is_limited() {
     assert_eq!(file.last_block_lengths, [offset], "segments that share a block can only be merged together");
     let (blocks, grants) = (vec![block(&grant.ranges[0], 1, length)], vec![grant.id]);
     let sync = om::SyncFile { bucket: address(), lease, offset, length, blocks, grants, ..Default::default() };
-    let refused = fixture.call(Op::SyncFile(om::SyncFile { segment: Some(segment), ..sync })).await;
+    let refused = fixture.call(Op::SyncFile(om::SyncFile { segments: vec![segment], ..sync })).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::TooLarge);
     fixture.check_invariants();
 }

@@ -84,15 +84,19 @@ impl<L: Log> FileService<L> {
         }
     }
 
-    pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
+    pub(super) async fn sync_file(&self, context: &Context<'_>, mut request: om::SyncFile) -> Result<Bytes, Error> {
         self.blocks.pool.record(&request.blocks);
-        self.shared.propose_change(context, self.sync_command(context, request)?).await
+        let shared = self.access.shared_blocks(context, request.shared.take()).await?;
+        let mut sync = self.checked_sync(context, request)?;
+        sync.data.share(shared)?;
+        self.shared.propose_change(context, Command::SyncFile(sync)).await
     }
 
-    pub(super) fn sync_command(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Command, Error> {
-        let segments = request.segment.map(|segment| self.encryption.checked_segments(vec![segment], request.length));
-        let sync = SyncFile {
-            segment: segments.transpose()?.and_then(|mut segments| segments.pop()),
+    /// Validates a `SyncFile` without shared blocks.
+    pub(super) fn checked_sync(&self, context: &Context<'_>, request: om::SyncFile) -> Result<SyncFile, Error> {
+        let encrypted_length = if request.segments.is_empty() { 0 } else { request.length };
+        Ok(SyncFile {
+            segments: self.encryption.checked_segments(request.segments, encrypted_length)?,
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
             lease: request.lease,
@@ -113,8 +117,7 @@ impl<L: Log> FileService<L> {
             sets_time: request.sets_time,
             crc_format: request.crc_format.filter(|format| *format != om::CrcFormat::default()),
             members: self.shared.member_count(),
-        };
-        Ok(Command::SyncFile(sync))
+        })
     }
 
     pub(super) async fn resume_file(&self, context: &Context<'_>, request: om::ResumeFile) -> Result<Bytes, Error> {

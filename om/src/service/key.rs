@@ -25,6 +25,7 @@ use crate::core::snapshots::snapshot;
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView, Settings};
 use crate::log::Log;
+use crate::migrate;
 use crate::prepare::commit::{Description, Purpose};
 use crate::prepare::convert;
 use crate::tables::key::EncryptionRow;
@@ -69,11 +70,14 @@ impl Lookup {
 }
 
 impl<L: Log> KeyService<L> {
-    pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
+    pub(super) async fn commit_key(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Bytes, Error> {
         self.blocks.pool.record(&request.blocks);
         let purpose = (&request.bucket, ServiceAction::GenerateDataKey);
         self.encryption.check_for_gateway(context, purpose, request.meta.as_ref()).await?;
-        self.shared.propose_change(context, Command::CommitKey(self.key_commit(context, request)?)).await
+        let shared = self.access.shared_blocks(context, request.shared.take()).await?;
+        let mut commit = self.key_commit(context, request)?;
+        commit.data.share(shared)?;
+        self.shared.propose_change(context, Command::CommitKey(commit)).await
     }
 
     /// Validates a `CommitKey`, and returns its command's arguments.
@@ -153,7 +157,16 @@ impl<L: Log> KeyService<L> {
         keys_in: Option<Scope>,
         refresh: bool,
     ) -> Result<Bytes, Error> {
-        let KeyDetails { settings_revision: settings, info, range, blocks, inline, inline_crc32c, segments } = found;
+        let KeyDetails {
+            settings_revision: settings,
+            info,
+            range,
+            blocks,
+            inline,
+            inline_crc32c,
+            segments,
+            durability,
+        } = found;
         let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
         let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
         if let Some(scope) = keys_in.filter(|_| is_encrypted) {
@@ -164,6 +177,9 @@ impl<L: Log> KeyService<L> {
             response.is_inline = true;
         }
         if !blocks.is_empty() {
+            if self.shared.log.layout()?.is_some_and(migrate::shares_copies) {
+                response.set_shareable(durability);
+            }
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
             let locations = match self.blocks.locations.get(&containers, refresh).await {
                 Err(error) if error.code == ErrorCode::ContainerNotFound => {

@@ -23,6 +23,7 @@ mod backup;
 mod backup_test;
 mod bucket;
 mod cluster_pair;
+mod copy;
 mod delegation;
 mod directory;
 mod directory_group;

@@ -29,16 +29,14 @@ impl<L: Log> KeyService<L> {
         self.shared.propose_change(context, Command::InitiateUpload(initiate)).await
     }
 
-    pub(super) async fn commit_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Bytes, Error> {
+    pub(super) async fn commit_part(&self, context: &Context<'_>, mut request: om::CommitPart) -> Result<Bytes, Error> {
         self.blocks.pool.record(&request.blocks);
-        self.shared.propose_change(context, self.part_commit(context, request)?).await
+        let shared = self.access.shared_blocks(context, request.shared.take()).await?;
+        let commit = CommitPart { shared, ..self.checked_part(context, request)? };
+        self.shared.propose_change(context, Command::CommitPart(commit)).await
     }
 
-    /// Validates a `CommitPart`, and returns its command.
-    pub(super) fn part_commit(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Command, Error> {
-        self.checked_part(context, request).map(Command::CommitPart)
-    }
-
+    /// Validates a `CommitPart` without shared blocks.
     pub(super) fn checked_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<CommitPart, Error> {
         self.encryption.check_part_segment(context, &request)?;
         Ok(CommitPart {
@@ -54,6 +52,7 @@ impl<L: Log> KeyService<L> {
             overhead: convert::overhead(request.overhead, request.length)?,
             blocks: request.blocks,
             grants: convert::grants(request.grants),
+            shared: None,
         })
     }
 

@@ -18,7 +18,7 @@ use ozone_consensus::executor::Stamp;
 use super::Shared;
 use super::read_placement::{ShortReads, run_timed};
 use super::session_order::SessionOrder;
-use crate::core::command::{Address, Command, CommandRequest};
+use crate::core::command::{Address, Command, CommandRequest, CommitKey, CommitPart, Data, SyncFile};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::{CoreError, NamespaceView, execute, find_bucket};
 use crate::log::Log;
@@ -28,6 +28,8 @@ use crate::tables::LAYOUT;
 const PROBE_INTERVAL: usize = 61;
 /// The number of probes after a slow one that check the counter of disk reads.
 const CHECKED_PROBES: usize = 32;
+/// A command that shares more blocks is always prefetched.
+const SHARED_BLOCKS_MAX: usize = 256;
 /// The sequence number of a dry run, which is higher than that of any applied command.
 const DRY_RUN_SEQUENCE: u64 = 1 << 46;
 
@@ -81,6 +83,16 @@ fn keys_of(command: &Command) -> Option<(&Address, &KeyName, usize)> {
     Some((address, key, 1))
 }
 
+/// Returns the number of blocks that a command shares. It reads a row for each.
+fn shared_count(command: &Command) -> usize {
+    match command {
+        Command::CommitKey(CommitKey { data: Data::Blocks { shared: Some(shared), .. }, .. })
+        | Command::SyncFile(SyncFile { data: Data::Blocks { shared: Some(shared), .. }, .. })
+        | Command::CommitPart(CommitPart { shared: Some(shared), .. }) => shared.blocks.len(),
+        _ => 0,
+    }
+}
+
 impl<L: Log> Shared<L> {
     /// Prefetches the rows of a command if commands miss the cache, and waits for the earlier commands of its session.
     ///
@@ -92,7 +104,7 @@ impl<L: Log> Shared<L> {
         let is_cold = keys_of(&request.command).is_some_and(|(address, key, count)| {
             self.probe_if_due(address, key, count);
             self.prefetcher.reads.are_slow()
-        });
+        }) || shared_count(&request.command) > SHARED_BLOCKS_MAX;
         if !is_cold && !self.prefetcher.order.is_in_use() {
             return;
         }

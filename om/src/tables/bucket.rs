@@ -270,6 +270,11 @@ impl BucketRow {
         }
     }
 
+    /// Returns whether a write is acknowledged before it is on the disks.
+    pub const fn has_memory_durability(&self) -> bool {
+        self.durability == 2
+    }
+
     /// Returns the replication that the bucket was created with. It applies to uploads that do not record their own.
     pub fn initial_replication(&self) -> Replication {
         replication_of(self.former_replications.first().copied().unwrap_or(self.replication))

@@ -264,7 +264,7 @@ impl AttributesRow {
     }
 }
 
-/// The byte range of one block that is part of a key, with the block's epoch and checksum. Tags 1–7 in use.
+/// The byte range of one block that is part of a key, with the block's epoch and checksum. Tags 1–8 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Slice {
     /// The block's id.
@@ -289,9 +289,18 @@ pub struct Slice {
     /// before the key's generation, or unknown for a part. It decides which [pins](super::pinned) hold the block.
     #[prost(uint64, tag = "7")]
     pub committed: u64,
+    /// Sequence number of the command in which a copy shared the block; 0 = none. Since layout version 5.
+    #[prost(uint64, tag = "8")]
+    pub lineage: u64,
 }
 
 impl Slice {
+    /// Returns the slice of a whole block, with its length.
+    pub fn of(block: &common::Block) -> Self {
+        let common::Block { id, epoch, length, crc32c } = *block;
+        Self { block: id, epoch, sealed_length: length, crc32c, ..Self::default() }
+    }
+
     /// Returns the block's length, given that of the row or part that has the slice.
     pub const fn length_in(&self, row_length: u64) -> u64 {
         if self.sealed_length == 0 { row_length } else { self.sealed_length }
@@ -556,19 +565,18 @@ impl From<&ChecksumRow> for om::Checksum {
 
 /// Converts a writer's blocks to the slices of a row that is `length` bytes long.
 pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
-    let is_single = blocks.len() == 1;
-    blocks
-        .iter()
-        .map(|block| Slice {
-            block: block.id,
-            epoch: block.epoch,
-            sealed_length: if is_single && block.length == length { 0 } else { block.length },
-            crc32c: block.crc32c,
-            offset: 0,
-            hidden_length: 0,
-            committed: 0,
-        })
-        .collect()
+    compact(blocks.iter().map(Slice::of).collect(), length, 0)
+}
+
+/// Omits from slices what follows from their row, which is `length` bytes long and has this `generation`, or 0.
+pub fn compact(mut slices: Vec<Slice>, length: u64, generation: u64) -> Vec<Slice> {
+    if let [only] = &mut slices[..]
+        && only.sealed_length == length
+    {
+        only.sealed_length = 0;
+    }
+    slices.iter_mut().filter(|slice| slice.committed == generation).for_each(|slice| slice.committed = 0);
+    slices
 }
 
 /// Converts the slices of a row that is `length` bytes long to blocks. Returns `None` if a block id is invalid.
@@ -678,15 +686,15 @@ impl KeyRow {
         self.attributes.as_ref().map(|row| row.to_wire(full))
     }
 
-    /// Appends blocks whose lengths add up to `length`.
-    pub fn append(&mut self, blocks: &[common::Block], length: u64) {
+    /// Appends slices, which have their lengths.
+    pub fn append(&mut self, slices: Vec<Slice>) {
         if let [only] = &mut self.slices[..]
             && only.sealed_length == 0
         {
             only.sealed_length = self.length;
         }
-        self.length += length;
-        self.slices.extend(slices(blocks, self.length));
+        self.length += slices.iter().map(|slice| slice.sealed_length).sum::<u64>();
+        self.slices.extend(compact(slices, self.length, 0));
     }
 
     /// Returns the total length of the last `count` blocks.

@@ -1,7 +1,8 @@
 //! Cluster-wide counters.
 //!
-//! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens`, `deleted_bytes` or `strict_access` → a big-endian
-//! `u64`. The per-user counters `user_grants/NAME`, `user_bytes/NAME` and `user_files/NAME` have the same form.
+//! `meta`: `shards`, `buckets`, `grants`, `snapshots`, `tokens`, `deleted_bytes`, `copied_bytes` or `strict_access` →
+//! a big-endian `u64`. The per-user counters `user_grants/NAME`, `user_bytes/NAME` and `user_files/NAME` have the
+//! same form.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
@@ -23,6 +24,8 @@ pub enum GlobalCounter {
     Tokens,
     /// Bytes after replication of all blocks that were ever added to the queue `deleted`, since layout version 3.
     DeletedBytes,
+    /// The sum of [`saved_bytes`](super::copied::CopiedRow::saved_bytes) over all blocks, since layout version 5.
+    CopiedBytes,
     /// The access rules that an admin has accepted. Only `migrate` knows the values.
     StrictAccess,
 }
@@ -36,6 +39,7 @@ impl GlobalCounter {
             Self::Snapshots => b"snapshots",
             Self::Tokens => b"tokens",
             Self::DeletedBytes => b"deleted_bytes",
+            Self::CopiedBytes => b"copied_bytes",
             Self::StrictAccess => b"strict_access",
         }
     }

@@ -8,6 +8,7 @@
 pub mod acl;
 pub mod bucket;
 pub mod cluster_pair;
+pub mod copied;
 pub mod delegation;
 pub mod deleted;
 pub mod deletion;
@@ -101,6 +102,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (snapshot_restore::PROGRESS, TableOptions::Rows),
     (snapshot_restore::SKIPPED, TableOptions::Rows),
     (shared::TABLE, TableOptions::Rows),
+    (copied::TABLE, TableOptions::Rows),
     (open::TABLE, TableOptions::Rows),
     (open::HOLDERS, TableOptions::Rows),
     (grant::TABLE, TableOptions::Rows),

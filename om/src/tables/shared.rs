@@ -1,14 +1,16 @@
 //! The blocks that several rows own, because a restore gave a key the blocks of an earlier one.
 //!
-//! `shared_block`: bucket id ‖ block id → [`SharedRow`]. A block without a row has one owner.
+//! `shared_block`: [`Lineage`] → [`SharedRow`]. A lineage without a row has one owner.
 
 use ozone_common::id::BucketId;
 use ozone_kvstore::{Read, Result, Table};
 
+use super::key::Slice;
+
 /// The table of shared blocks.
 pub const TABLE: Table = Table("shared_block");
 
-/// The additional owners of a block. Tags 1–3 in use.
+/// The additional owners in a lineage. Tags 1–3 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SharedRow {
     /// The number of owners, less one.
@@ -55,14 +57,40 @@ impl SharedRow {
     }
 }
 
-/// Returns the row key of a block.
-pub fn key(bucket: BucketId, block: u64) -> Vec<u8> {
-    [bucket.get(), block].map(u64::to_be_bytes).concat()
+/// The owners of a block that descend from one write or one copy by restores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Lineage {
+    /// The bucket that has the owners.
+    pub bucket: BucketId,
+    /// The block's id.
+    pub block: u64,
+    /// The owners' [`Slice::lineage`].
+    pub number: u64,
 }
 
-/// Reads the row of a block. A missing row reads as all zeros.
-pub fn get(view: &dyn Read, bucket: BucketId, block: u64) -> Result<SharedRow> {
-    Ok(super::get(view, TABLE, &key(bucket, block))?.unwrap_or_default())
+impl Lineage {
+    /// Returns the lineage of a slice in `bucket`.
+    pub const fn of(bucket: BucketId, slice: &Slice) -> Self {
+        Self { bucket, block: slice.block, number: slice.lineage }
+    }
+
+    /// Returns the row key: bucket id ‖ block id ‖ number, of which the last is omitted if it is 0.
+    pub fn key(self) -> Vec<u8> {
+        [self.bucket.get(), self.block, self.number].map(u64::to_be_bytes)[..2 + usize::from(self.number != 0)].concat()
+    }
+
+    /// Reverses [`Self::key`].
+    pub fn from_key(key: &[u8]) -> Result<Self> {
+        let (bucket, rest) = super::split_u64(TABLE, key)?;
+        let (block, rest) = super::split_u64(TABLE, rest)?;
+        let number = if rest.is_empty() { 0 } else { super::split_u64(TABLE, rest)?.0 };
+        Ok(Self { bucket: BucketId(bucket), block, number })
+    }
+}
+
+/// Reads the row of a lineage. A missing row reads as all zeros.
+pub fn get(view: &dyn Read, lineage: Lineage) -> Result<SharedRow> {
+    Ok(super::get(view, TABLE, &lineage.key())?.unwrap_or_default())
 }
 
 #[cfg(test)]

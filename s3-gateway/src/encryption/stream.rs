@@ -40,7 +40,7 @@ impl<R> PlaintextReader<R> {
         reader: impl FnOnce(Range<u64>) -> Result<R, Error>,
     ) -> Result<Self, Error> {
         let mut segments = segment::list(found);
-        segment::derive_keys(&mut segments, &range, &key.data_key, &key.encryption.context);
+        segment::derive_keys(&mut segments, &range, &key.data_key, &key.encryption.context)?;
         let (decryptor, stored_range) = FrameDecryptor::new(&segments, &range)?;
         Ok(Self::Decrypting { reader: reader(stored_range)?, decryptor: Box::new(decryptor), window: 0 })
     }

@@ -10,9 +10,9 @@ use ozone_client::proto::om::v1::{
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
-    acl, bucket, cluster_pair, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity, inode, key,
-    ldap_entry, lifecycle, meta, open, part, past, period, pinned, ranger, revocation, schedule, secret, setting,
-    shared, site, snapshot, snapshot_restore, upload, usage, version, volume, work,
+    acl, bucket, cluster_pair, copied, delegation, deleted, deletion, event, expiry, fsck, grant, hold, identity,
+    inode, key, ldap_entry, lifecycle, meta, open, part, past, period, pinned, ranger, revocation, schedule, secret,
+    setting, shared, site, snapshot, snapshot_restore, upload, usage, version, volume, work,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -100,6 +100,7 @@ rows! {
     RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone may_lack_quotas }
     RestoreCounts { created replaced updated renamed deleted bytes }
     RestoreChange { action length cause; text path from }
+    copied::CopiedRow { copies block_bytes }
     shared::SharedRow { extra_owners bytes owners }
     shared::OwnerRow { generation content bytes directory snapshot }
     open::OpenRow { holder opened_ms call epoch user opener stream; text name }
@@ -193,6 +194,7 @@ impl ToJson for key::Slice {
             "offset": self.offset,
             "hiddenLength": self.hidden_length,
             "committed": self.committed,
+        "lineage": self.lineage,
         })
     }
 }
@@ -273,7 +275,8 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         snapshot_restore::TABLE => ("bucket restore", message::<snapshot_restore::RestoreRow>),
         snapshot_restore::PROGRESS => ("bucket restore", message::<snapshot_restore::ProgressRow>),
         snapshot_restore::SKIPPED => ("bucket restore number", message::<RestoreChange>),
-        shared::TABLE => ("bucket block", message::<shared::SharedRow>),
+        shared::TABLE => ("bucket block lineage", message::<shared::SharedRow>),
+        copied::TABLE => ("block", message::<copied::CopiedRow>),
         open::TABLE => ("bucket lease", message::<open::OpenRow>),
         open::HOLDERS => ("", message::<open::HolderRow>),
         grant::TABLE => ("grant", message::<grant::GrantRow>),

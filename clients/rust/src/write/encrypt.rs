@@ -86,7 +86,14 @@ impl Cipher {
     /// Returns the state for a segment of a leased object. `encryption` is that of its earlier segments, if any.
     pub fn for_work(item: &om::WorkItem, encryption: Option<om::Encryption>) -> Self {
         let (bucket, work) = (item.bucket.clone(), item.id.clone());
-        Self::Pending(Box::new(om::IssueSegmentKeys { bucket, lease: 0, encryption, count: 1, work }))
+        Self::Pending(Box::new(om::IssueSegmentKeys {
+            bucket,
+            lease: 0,
+            encryption,
+            count: 1,
+            work,
+            shared: Vec::new(),
+        }))
     }
 
     /// Takes one of the OM's keys, unless the OM says that the data is not to be encrypted.

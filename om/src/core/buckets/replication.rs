@@ -10,8 +10,8 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
+use crate::core::blocks::grant::get_held;
 use crate::core::command::{Address, CommitKey, Data};
-use crate::core::grants::grant::get_held;
 use crate::core::queries::read;
 use crate::core::transaction::{Tx, find_bucket_or_link};
 use crate::tables::bucket::BucketRow;

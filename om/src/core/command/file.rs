@@ -109,8 +109,8 @@ pub struct SyncFile {
     pub offset: u64,
     /// The stored length of the data in bytes.
     pub length: u64,
-    /// The segment that the data forms, if it is encrypted.
-    pub segment: Option<SegmentRow>,
+    /// The segments that the data forms, if it is encrypted.
+    pub segments: Vec<SegmentRow>,
     /// The blocks or inline value to add.
     pub data: Data,
     /// Whether to close the file and end its lease.

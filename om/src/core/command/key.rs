@@ -1,13 +1,14 @@
 //! Arguments of the commands that commit, delete and update keys.
 
 use bytes::Bytes;
+use ozone_common::Error;
 use ozone_common::id::{BucketId, ClientId, GrantId};
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{ReplicaWrite, S3Acl};
 
-use super::{Address, NewAttributes};
+use super::{Address, NewAttributes, SharedBlocks};
 use crate::tables::event::EventType;
 use crate::tables::key::{ChecksumRow, MetaRow, Pair};
 use crate::tables::version::{AssignedId, VersionId};
@@ -51,15 +52,34 @@ pub struct ObjectMetadata {
 /// An object's data: either references to blocks or an inline value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Data {
-    /// The data is stored in blocks from the writer's grants.
+    /// The data is stored in blocks.
     Blocks {
-        /// The blocks, in the order of the object's bytes.
+        /// The new blocks, in the order of the object's bytes.
         blocks: Vec<Block>,
         /// The grants that contain the blocks.
         grants: Vec<GrantId>,
+        /// Further blocks, which another object has.
+        shared: Option<Box<SharedBlocks>>,
     },
     /// The data is part of the command and is stored in the OM.
     Inline(Bytes),
+}
+
+impl Data {
+    /// Adds the blocks that a commit shares with another object.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if there are some, and the data is inline.
+    pub(crate) fn share(&mut self, blocks: Option<Box<SharedBlocks>>) -> Result<(), Error> {
+        match (self, blocks) {
+            (Self::Blocks { shared, .. }, blocks) => *shared = blocks,
+            (Self::Inline(_), None) => {}
+            (Self::Inline(_), Some(_)) => {
+                return Err(Error::invalid("a commit cannot have both blocks and inline bytes"));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// What the writer of a new object chooses.

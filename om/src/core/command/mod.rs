@@ -29,6 +29,8 @@ pub use self::key::{
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub(crate) use self::properties::{Defined, Space, Writes};
 pub use super::access::{Caller, Member, Operation, Origin, Policies, RangerCall, RequiredAccess};
+pub use super::blocks::copy::SharedBlocks;
+pub use super::blocks::pin::PinChange;
 pub use super::buckets::binding::BoundName;
 pub use super::buckets::share::ShareChange;
 pub use super::directories::inherit::NewAttributes;
@@ -41,7 +43,6 @@ pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
 pub use super::identity::user_state::UserChange;
 pub use super::lifecycle::scan::ScanStep;
-pub use super::maintenance::pin::PinChange;
 pub use super::ranger::RangerCommand;
 pub use super::restore::RestoreCommand;
 pub use super::site::SiteCommand;

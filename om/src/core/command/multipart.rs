@@ -52,6 +52,8 @@ pub struct CommitPart {
     pub blocks: Vec<Block>,
     /// The grants that contain the blocks.
     pub grants: Vec<GrantId>,
+    /// Further blocks, which another object has.
+    pub shared: Option<Box<super::SharedBlocks>>,
 }
 
 /// Arguments of [`Command::CompleteUpload`](super::Command::CompleteUpload).

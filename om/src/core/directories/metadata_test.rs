@@ -191,7 +191,7 @@ impl Test {
         let Ok(Op::FileOpened(opened)) = run(&mut self.fixture, Command::OpenFile(open)) else { return false };
         let info = opened.info.unwrap();
         let sync = SyncFile {
-            segment: None,
+            segments: Vec::new(),
             holder: client(0),
             address: test_address(),
             lease: info.lease,

@@ -15,12 +15,12 @@ use super::path::{
 };
 use super::{original, times, trash};
 use crate::core::access::Destination;
+use crate::core::blocks::purge::next_rows;
 use crate::core::buckets::admin_quota::QuotaRights;
 use crate::core::buckets::link;
 use crate::core::buckets::quota::is_nearly_full;
 use crate::core::command::{Address, NewAttributes, Rename};
 use crate::core::keys::condition::key_not_found;
-use crate::core::maintenance::purge::next_rows;
 use crate::core::snapshots::history::{AsOf, Removal, row_at};
 use crate::core::snapshots::snapshot::{check_name, check_writable};
 use crate::core::statistics::count::Sign;

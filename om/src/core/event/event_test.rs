@@ -122,7 +122,7 @@ impl Test {
     /// Returns a command that closes a file, after it replaces the content with `data` if that is given.
     fn close(&self, lease: u64, data: Option<&'static str>) -> Command {
         Command::SyncFile(SyncFile {
-            segment: None,
+            segments: Vec::new(),
             holder: client(0),
             address: self.address.clone(),
             lease,

@@ -1,30 +1,24 @@
-//! Concatenates files by moving their blocks.
-//!
-//! A block has one owner, so a source that a snapshot may show cannot give up its blocks. A backup can still refer to
-//! them, so each keeps its birth ([`crate::core::freed`]). For the target, this is an append.
+//! Concatenates files: the target shares the blocks of the sources, which the same command deletes. For the target,
+//! this is an append.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use ozone_common::id::BucketId;
 use ozone_common::name::KeyName;
-use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::CoreError;
+use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
+use crate::core::blocks::copy::OwnedSlices;
 use crate::core::command::Address;
 use crate::core::directories::path::{Entry, find};
-use crate::core::freed::{UNKNOWN_BIRTH, birth};
-use crate::core::grants::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::keys::encryption;
 use crate::core::keys::key::AppendedBlocks;
-use crate::core::queries::contents::all_blocks;
-use crate::core::statistics::count::Sign;
+use crate::core::queries::contents::all_slices;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
+use crate::migrate;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::decode;
-use crate::tables::key::{KeyRow, Slice};
-use crate::tables::part::{self, PartRow};
+use crate::tables::key::KeyRow;
 
 /// Arguments of [`Command::ConcatFiles`](crate::core::command::Command::ConcatFiles).
 #[derive(Clone, Debug)]
@@ -39,16 +33,16 @@ pub struct ConcatFiles {
     pub id: u64,
 }
 
-/// Moves the blocks, or changes nothing and reports that the caller must copy them.
+/// Joins the files, or changes nothing and reports that the caller must append their data.
 pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&concat.address)?;
     let refusal = Op::ConcatResult(om::ConcatResult::default());
     let Some((target, sources)) = find_movable(tx, &bucket, concat)? else { return Ok(refusal) };
     let id = BucketId(bucket.id);
-    let mut blocks = Vec::new();
+    let mut slices = Vec::new();
     for source in &sources {
-        blocks.extend(all_blocks(tx.view, id, &source.row)?.into_iter().map(|(_, block)| block));
-        if target.row.spilled_slices as usize + target.row.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX {
+        slices.extend(all_slices(tx.view, id, &source.row)?);
+        if target.row.spilled_slices as usize + target.row.slices.len() + slices.len() > BLOCKS_PER_COMMIT_MAX {
             return Ok(refusal);
         }
     }
@@ -59,20 +53,17 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         return Ok(Op::ConcatResult(om::ConcatResult { is_done: false, inline_files }));
     }
 
-    let mut births = BTreeMap::new();
+    tx.add_copies(&mut slices, target.row.replication())?;
     for source in &sources {
-        remove_source(tx, id, source, &mut births)?;
+        tx.remove_entry(id, source)?;
+        tx.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)?;
     }
     let appended = AppendedBlocks {
-        blocks: &blocks,
-        length: sources.iter().map(|source| source.row.length).sum(),
-        // In the target's row, 0 would mean the target's generation instead of an unknown birth.
-        born: &|block| births.get(&block).copied().unwrap_or(UNKNOWN_BIRTH).max(1),
+        slices: OwnedSlices { slices, has_fallback: sources.iter().any(|source| source.row.has_fallback) },
         modified_ms: tx.stamp.now_ms,
         checksum: None,
         replaced_blocks: 0,
         segments: Vec::new(),
-        has_fallback: sources.iter().any(|source| source.row.has_fallback),
     };
     let row = tx.append(id, &target.location, &target.row, appended)?;
     // The events are those of a copy, in which a writer closes the target and then deletes the sources.
@@ -85,12 +76,15 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
 
 /// Returns the target and the sources, if the target can own and read their blocks.
 fn find_movable(
-    tx: &mut Tx<'_>,
+    tx: &Tx<'_>,
     bucket: &BucketRow,
     concat: &ConcatFiles,
 ) -> Result<Option<(Entry, Vec<Entry>)>, CoreError> {
     let view = tx.view;
-    if bucket.versioning() != Versioning::Off || encryption::bucket_default(view, bucket)?.is_some() {
+    if !migrate::shares_copies(tx.stamp.layout)
+        || bucket.versioning() != Versioning::Off
+        || encryption::bucket_default(view, bucket)?.is_some()
+    {
         return Ok(None);
     }
     let mut seen = BTreeSet::new();
@@ -108,50 +102,23 @@ fn find_movable(
             row.client_generation() == *generation && (row.length == 0 || row.replication() == target.row.replication())
         };
         let Some(source) = closed_file(path)?.filter(is_movable) else { return Ok(None) };
-        if tx.holder(BucketId(bucket.id), &source.location.name, &source.row, 0)?.is_some() {
-            return Ok(None);
-        }
         sources.push(source);
     }
     Ok(Some((target, sources)))
 }
 
-/// Deletes the rows of a source without freeing its blocks, and adds their births to `births` by block ID.
-fn remove_source(
-    tx: &mut Tx<'_>,
-    id: BucketId,
-    Entry { location, row }: &Entry,
-    births: &mut BTreeMap<u64, u64>,
-) -> Result<(), CoreError> {
-    let view = tx.view;
-    let mut record = |slices: &[Slice], row_birth| {
-        births.extend(slices.iter().map(|slice| (slice.block, birth(slice, row_birth))));
-    };
-    record(&row.slices, row.generation);
-    if let Some(upload) = row.upload_id()? {
-        for entry in view.scan_prefix(part::TABLE, &part::prefix(id, upload), Bound::Unbounded)? {
-            let (row_key, value) = entry?;
-            record(&decode::<PartRow>(part::TABLE, value)?.slices, UNKNOWN_BIRTH);
-            tx.batch.delete(part::TABLE, row_key);
-        }
-        tx.unindex_parts(id, upload)?;
-    }
-    tx.move_charge(id, (row, None), None)?;
-    tx.delete_entry(id, location, row)?;
-    tx.count_entry(id, location, row, Sign::Subtract)?;
-    tx.handle_empty_ancestors(id, &location.ancestors, EmptyDirectoryPolicy::Keep)?;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::ops::Bound;
+
     use ozone_common::replication::Replication;
+    use ozone_kvstore::Read;
 
     use super::*;
     use crate::core::command::{BucketChange, Command, Layout, PinChange};
     use crate::core::metered_bucket::{MeteredBucket, admin};
     use crate::core::test_support::name;
-    use crate::tables::{deleted, pinned};
+    use crate::tables::{copied, decode, deleted, part, pinned};
 
     const PART: u64 = 5 << 20;
 
@@ -232,9 +199,24 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_keeps_the_blocks_of_a_source() {
+        let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
+        test.put("target");
+        upload(&mut test, "source", false);
+        test.snapshot("s");
+        let shown = blocks(&test, "source");
+        assert!(concat(&mut test, "target", &["source"]));
+        assert_eq!((&blocks(&test, "target")[1..], test.count(copied::TABLE)), (&shown[..], 2));
+        test.delete("target", "");
+        test.reclaim();
+        test.check_invariants();
+        assert_eq!(blocks(&test, ".snapshot/s/source"), shown);
+        assert_eq!((test.count(deleted::TABLE), test.count(copied::TABLE)), (0, 0));
+    }
+
+    #[test]
     fn blocks_stay_if_the_target_cannot_own_them() {
-        let obstacles: [fn(&mut MeteredBucket); 5] = [
-            |test| test.snapshot("shows-source"),
+        let obstacles: [fn(&mut MeteredBucket); 4] = [
             |test| test.set_versioning(Versioning::Enabled),
             |test| upload(test, "source", true),
             |test| upload(test, "target", true),

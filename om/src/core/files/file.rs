@@ -21,12 +21,12 @@ use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::access::hide_attributes;
+use crate::core::blocks::copy::{NamedBlocks, Storage};
 use crate::core::buckets::quota;
 use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, Operation, RequiredAccess, SyncFile};
 use crate::core::directories::inherit::{self, NewEntry};
 use crate::core::directories::path::{Entry, EntryLocation, cached_path_of, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
-use crate::core::grants::claim::claim;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
 use crate::core::keys::in_place;
@@ -251,6 +251,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         (Some(_), Data::Blocks { grants, .. }) => grants.iter().map(|grant| grant.get()).min(),
         _ => None,
     };
+    let born = streamed_from.unwrap_or(tx.stamp.sequence);
+    let storage = Storage::of(&bucket, &old_row);
     // No later sync commits the block of an earlier epoch's stream: its writer is fenced, or its offset is stale.
     if open.stream.as_ref().is_some_and(|stream| stream.epoch < sync.epoch) {
         tx.batch.put(open::TABLE, open::key(id, sync.lease), encode(&OpenRow { stream: None, ..open }));
@@ -287,13 +289,9 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             if old_row.length == 0 && has_attributes {
                 base_row.attributes.get_or_insert_default().crc_format = sync.crc_format;
             }
-            let replication = old_row.replication();
+            let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
+                tx.store_data(storage, sync.holder, sync.data, sync.length, born, sync.members)?;
             tx.retire_entry(id, &location, &KeyRow { lease: 0, ..old_row })?;
-            let StoredData { mut slices, inline_copies, inline_crc32c, has_fallback } =
-                tx.store_data(&bucket, replication, sync.holder, sync.data, sync.length, sync.members)?;
-            if let Some(born) = streamed_from {
-                tx.mark_born(&mut slices, |_| born);
-            }
             let generation = tx.stamp.sequence;
             let upload = Bytes::new();
             row = KeyRow {
@@ -314,23 +312,19 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             encryption::set_segments(&mut row.meta, segments);
             tx.put_entry(id, &location, &row)?;
         } else {
-            let Data::Blocks { blocks, grants } = sync.data else {
+            let Data::Blocks { blocks: new, grants, shared } = sync.data else {
                 return Err(Error::invalid("cannot append inline data to a file that is stored in blocks").into());
             };
             // A delayed merge must not replace data that was appended after the merge was planned.
-            let added = sync.segment.as_ref().map_or(sync.length, |segment| segment.length);
+            let added =
+                sync.segments.iter().map(|segment| segment.length).reduce(u64::saturating_add).unwrap_or(sync.length);
             if sync.offset.saturating_add(added) < old_row.object_length() {
                 let message = format!("the new blocks end before the file's length of {}", old_row.object_length());
                 return Err(Error::invalid(message).into());
             }
-            let has_fallback = claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
-            let length = sync.length;
-            let birth = streamed_from.unwrap_or(tx.stamp.sequence);
-            let blocks = &blocks[..];
-            let born = &|_| birth;
-            let checksum = None;
-            let appended =
-                AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback };
+            let named = NamedBlocks { holder: sync.holder, new, grants, shared, length: sync.length, born };
+            let slices = tx.take_blocks(storage, named)?;
+            let appended = AppendedBlocks { slices, modified_ms, checksum: None, replaced_blocks, segments };
             row = tx.append(id, &location, &old_row, appended)?;
         }
     } else if sync.close && sync.sets_time == Some(true) {

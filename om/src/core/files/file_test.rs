@@ -194,7 +194,14 @@ impl Test {
             updated = File { inline: Some(bytes.clone()), length, lease, ..File::default() };
             self.sync_command(lease, offset, length, Data::Inline(bytes), close, request_replace)
         } else if self.fixture.one_in(4) {
-            self.sync_command(lease, 77, 0, Data::Blocks { blocks: Vec::new(), grants: Vec::new() }, close, false)
+            self.sync_command(
+                lease,
+                77,
+                0,
+                Data::Blocks { blocks: Vec::new(), grants: Vec::new(), shared: None },
+                close,
+                false,
+            )
         } else {
             let (blocks, grants) = self.blocks();
             if replace_content {
@@ -208,7 +215,7 @@ impl Test {
                 lease,
                 offset,
                 7 * blocks.len() as u64,
-                Data::Blocks { blocks, grants },
+                Data::Blocks { blocks, grants, shared: None },
                 close,
                 request_replace,
             );
@@ -221,7 +228,7 @@ impl Test {
         let shortens_file = !replace_content && updated.length < file.length;
         let expected_error = (is_invalid || shortens_file).then_some(ErrorCode::InvalidArgument);
         if expected_error.is_some()
-            && let Data::Blocks { blocks, grants } = &request.data
+            && let Data::Blocks { blocks, grants, shared: None } = &request.data
         {
             let unused = blocks.iter().map(|block| (block.id, grants[0].0)).collect::<Vec<_>>();
             self.model.unused_blocks.splice(..0, unused);
@@ -246,7 +253,7 @@ impl Test {
     ) -> Command {
         let (address, holder) = (self.address.clone(), client(0));
         Command::SyncFile(SyncFile {
-            segment: None,
+            segments: Vec::new(),
             epoch: 0,
             concat_id: 0,
             sets_time: None,
@@ -319,7 +326,7 @@ impl Test {
                 let (blocks, grants) = self.blocks();
                 let (length, ids) = (7 * blocks.len() as u64, blocks.iter().map(|block| block.id).collect());
                 let empty = put(self.address.clone(), path.as_bytes(), "o", "");
-                let commit = CommitKey { length, data: Data::Blocks { blocks, grants }, ..empty };
+                let commit = CommitKey { length, data: Data::Blocks { blocks, grants, shared: None }, ..empty };
                 self.expect("put", Command::CommitKey(commit), None);
                 self.model.remove(path);
                 self.model.files.insert(path.clone(), File { blocks: ids, length, ..File::default() });
@@ -532,10 +539,10 @@ fn resume_rejects_syncs_from_previous_gateway() {
         let mut offset = 0;
         for (epoch, expected_error) in [(1, Some(ErrorCode::StaleEpoch)), (2, None), (3, None)] {
             let (blocks, grants) = test.blocks();
-            let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants });
+            let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants, shared: None });
             let (holder, address) = (client(0), address.clone());
             let sync = SyncFile {
-                segment: None,
+                segments: Vec::new(),
                 holder,
                 address,
                 lease,
@@ -582,13 +589,13 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
     };
     let sync = |epoch| {
         Command::SyncFile(SyncFile {
-            segment: None,
+            segments: Vec::new(),
             holder: client(0),
             address: address.clone(),
             lease,
             offset: 0,
             length: 0,
-            data: Data::Blocks { blocks: Vec::new(), grants: Vec::new() },
+            data: Data::Blocks { blocks: Vec::new(), grants: Vec::new(), shared: None },
             close: false,
             replace_content: false,
             replaced_blocks: 0,
@@ -632,7 +639,7 @@ fn only_the_gateway_of_a_write_stream_renews_the_lease_with_a_sync() {
         test.fixture.now_ms += 1000;
         let (blocks, grants) = test.blocks();
         let length = 7 * blocks.len() as u64;
-        let sync = test.sync_command(lease, 0, length, Data::Blocks { blocks, grants }, false, false);
+        let sync = test.sync_command(lease, 0, length, Data::Blocks { blocks, grants, shared: None }, false, false);
         test.expect("sync", sync, None);
         assert_eq!(renewed_ms(&mut test) > opened_ms, is_renewed);
     }
@@ -644,7 +651,14 @@ fn write_stream_needs_an_uncommitted_block_of_the_callers_grant() {
     let (lease, address) = (open_a(&mut test, OpenMode::Create), test.address.clone());
     let (blocks, grants) = test.blocks();
     let (committed, grant) = (blocks[0].id, grants[0]);
-    let sync = test.sync_command(lease, 0, 7 * blocks.len() as u64, Data::Blocks { blocks, grants }, false, false);
+    let sync = test.sync_command(
+        lease,
+        0,
+        7 * blocks.len() as u64,
+        Data::Blocks { blocks, grants, shared: None },
+        false,
+        false,
+    );
     test.expect("sync", sync, None);
     let unused = test.blocks().0[0].id;
     for (case, block, holder, grant, error) in [
@@ -663,7 +677,14 @@ fn write_stream_needs_an_uncommitted_block_of_the_callers_grant() {
 /// Adds blocks to the file `a`, closes the file and returns its status.
 fn close_a(test: &mut Test, lease: u64, offset: u64) -> om::KeyInfo {
     let (blocks, grants) = test.blocks();
-    let sync = test.sync_command(lease, offset, 7 * blocks.len() as u64, Data::Blocks { blocks, grants }, true, false);
+    let sync = test.sync_command(
+        lease,
+        offset,
+        7 * blocks.len() as u64,
+        Data::Blocks { blocks, grants, shared: None },
+        true,
+        false,
+    );
     test.expect("close", sync, None);
     status_of_a(test)
 }
@@ -723,7 +744,7 @@ fn hdfs_writer_sets_the_crc_format_once_and_the_time_at_the_close() {
         let format = |chunk_size| Some(om::CrcFormat { is_crc32: true, chunk_size });
         let sync = |test: &Test, (blocks, grants): (Vec<Block>, _), crc_format| {
             let (length, close) = (7 * blocks.len() as u64, blocks.is_empty());
-            let data = Data::Blocks { blocks, grants };
+            let data = Data::Blocks { blocks, grants, shared: None };
             let command = test.sync_command(lease, status_of_a(test).length, length, data, close, false);
             let Command::SyncFile(sync) = command else { unreachable!() };
             Command::SyncFile(SyncFile { sets_time: Some(close), crc_format, ..sync })
@@ -770,7 +791,7 @@ fn retried_concat_appends_nothing() {
         let lease = open_a(&mut test, OpenMode::Append);
         let offset = if replace_content { 0 } else { status_of_a(&test).length };
         let (blocks, grants) = test.blocks();
-        let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants });
+        let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants, shared: None });
         let Command::SyncFile(sync) = test.sync_command(lease, offset, length, data, true, replace_content) else {
             unreachable!()
         };
@@ -812,7 +833,8 @@ fn merged_blocks_stay_readable_in_snapshots() {
             let (offset, length) = (7 * file.blocks.len() as u64, 7 * blocks.len() as u64);
             file.blocks.extend(blocks.iter().map(|block| block.id));
             file.length = offset + length;
-            let sync = test.sync_command(lease, offset, length, Data::Blocks { blocks, grants }, false, false);
+            let sync =
+                test.sync_command(lease, offset, length, Data::Blocks { blocks, grants, shared: None }, false, false);
             let Command::SyncFile(sync) = sync else { unreachable!() };
             test.expect("sync", Command::SyncFile(SyncFile { replaced_blocks, ..sync }), None);
             test.model.files.insert("a".into(), file.clone());
@@ -840,7 +862,8 @@ fn blocks_in_snapshot_are_merged() {
 
     let (blocks, grants) = test.blocks();
     let new_length = 7 * blocks.len() as u64;
-    let sync = test.sync_command(lease, length - 7, new_length, Data::Blocks { blocks, grants }, false, false);
+    let sync =
+        test.sync_command(lease, length - 7, new_length, Data::Blocks { blocks, grants, shared: None }, false, false);
     let Command::SyncFile(sync) = sync else { unreachable!() };
     test.expect("merge", Command::SyncFile(SyncFile { replaced_blocks: 1, ..sync }), None);
 }

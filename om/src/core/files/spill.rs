@@ -11,7 +11,7 @@ use ozone_common::id::BucketId;
 use ozone_kvstore::{Direction, Read};
 
 use crate::core::CoreError;
-use crate::core::freed::birth;
+use crate::core::blocks::freed::birth;
 use crate::core::multipart::index::PartStart;
 use crate::core::transaction::Tx;
 use crate::tables::encode;

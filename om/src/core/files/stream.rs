@@ -11,9 +11,9 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::file::{check_epoch, check_writer, find_open_file, require_lease_user};
+use crate::core::blocks::claim;
 use crate::core::command::Address;
 use crate::core::directories::tree::find_file_or_directory;
-use crate::core::grants::claim;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, NamespaceView, find_bucket};
 use crate::tables::open::{self, OpenRow, StreamRow};

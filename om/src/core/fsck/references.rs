@@ -77,6 +77,7 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot_restore::SKIPPED, Content::NoBlocks),
     // The owners of a shared block are rows of the first four tables.
     (shared::TABLE, Content::NoBlocks),
+    (crate::tables::copied::TABLE, Content::NoBlocks),
     (part::RUNS, Content::NoBlocks),
     (past::DIRECTORIES, Content::NoBlocks),
     (inode::TABLE, Content::NoBlocks),

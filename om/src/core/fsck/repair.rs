@@ -7,7 +7,7 @@ use ozone_proto::om::v1::om_response::Op;
 use super::tallies::Tally;
 use super::usage::{Correction, corrected};
 use crate::core::CoreError;
-use crate::core::freed::UNKNOWN_BIRTH;
+use crate::core::blocks::freed::UNKNOWN_BIRTH;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::deleted::BlockSpan;
 use crate::tables::fsck::{self, ProgressRow};

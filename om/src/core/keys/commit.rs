@@ -13,12 +13,12 @@ use super::encryption::{self, Destination};
 use super::in_place;
 use super::key::{AppendedBlocks, StoredData};
 use crate::core::CoreError;
+use crate::core::blocks::copy::{NamedBlocks, Storage};
 use crate::core::buckets::replication;
 use crate::core::command::{CommitKey, Conditions, Data, Intent, NewObject};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Entry, EntryLocation, find_object};
 use crate::core::directories::tree;
-use crate::core::grants::claim::claim;
 use crate::core::transaction::Tx;
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout};
@@ -81,14 +81,20 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
 
 impl Written {
     /// Claims or stores the data, and returns a row that has nothing else.
-    fn into_row(self, tx: &mut Tx<'_>, bucket: &BucketRow) -> Result<KeyRow, CoreError> {
+    fn into_row(self, tx: &mut Tx<'_>, bucket: &BucketRow, is_encrypted: bool) -> Result<KeyRow, CoreError> {
         let Self { holder, length, data, replication, members } = self;
         if length > OBJECT_LENGTH_MAX {
             let message = format!("object size of {length} bytes exceeds the maximum of {OBJECT_LENGTH_MAX}");
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
-        let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
-            tx.store_data(bucket, replication, holder, data, length, members)?;
+        let StoredData { slices, inline_copies, inline_crc32c, has_fallback } = tx.store_data(
+            Storage { bucket, replication, is_encrypted },
+            holder,
+            data,
+            length,
+            tx.stamp.sequence,
+            members,
+        )?;
         Ok(KeyRow {
             generation: tx.stamp.sequence,
             modified_ms: tx.stamp.now_ms,
@@ -130,7 +136,7 @@ impl Target {
             );
             return Err(Error::new(ErrorCode::BucketChanged, message).into());
         }
-        let data = written.into_row(tx, bucket)?;
+        let data = written.into_row(tx, bucket, meta.is_some_and(|meta| meta.encryption.is_some()))?;
         let owner = tx.stored_owner(bucket, owner);
         let (owner, attributes) =
             tx.ownership_of_object(bucket, &location.ancestors, existing.as_ref(), (owner, None), metadata.attributes)?;
@@ -195,22 +201,19 @@ impl Target {
     /// Appends blocks atomically: a reader sees either all of the new data or none of it.
     fn append(&self, tx: &mut Tx<'_>, written: Written, checksum: Option<&ChecksumRow>) -> Result<Op, CoreError> {
         let Entry { location, row } = self.find_appendable(tx)?;
-        let Data::Blocks { blocks, grants } = written.data else {
+        let Written { holder, length, data: Data::Blocks { blocks: new, grants, shared }, .. } = written else {
             return Err(Error::invalid("cannot append inline data").into());
         };
         if row.is_inline() {
             return Err(self.cannot_append(ErrorCode::NotSupported, "it is an inline value"));
         }
-        let sequence = tx.stamp.sequence;
+        let named = NamedBlocks { holder, new, grants, shared, length, born: tx.stamp.sequence };
         let appended = AppendedBlocks {
-            blocks: &blocks,
-            length: written.length,
-            born: &|_| sequence,
+            slices: tx.take_blocks(Storage::of(&self.bucket, &row), named)?,
             modified_ms: tx.stamp.now_ms,
             checksum,
             replaced_blocks: 0,
             segments: Vec::new(),
-            has_fallback: claim(tx, written.holder, row.replication(), &grants, &blocks, written.length)?,
         };
         let row = tx.append(BucketId(self.bucket.id), &location, &row, appended)?;
         self.report_append(tx, &row)
@@ -223,7 +226,7 @@ impl Target {
             return Err(self.cannot_append(ErrorCode::InvalidArgument, reason));
         }
         let KeyRow { owner, acl, attributes, content_type, meta, deletion, .. } = old.clone();
-        let data = written.into_row(tx, &self.bucket)?;
+        let data = written.into_row(tx, &self.bucket, false)?;
         let mut row = KeyRow { owner, acl, attributes, content_type, meta, deletion, ..data };
         row.set_target(old.target().unwrap_or_else(|| row.replication()));
         tx.put_version(&self.bucket, &location, Some(&old), row.clone())?;

@@ -15,8 +15,8 @@ use ozone_proto::om::v1::{self as om, SettingKind};
 use prost::Message;
 
 use crate::core::CoreError;
+use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::command::SyncFile;
-use crate::core::grants::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, SegmentRow};
@@ -211,13 +211,13 @@ pub(crate) fn plan_sync(
 ) -> Result<SyncPlan, CoreError> {
     if sync.length != 0 {
         check_default(tx.view, bucket, path, row.meta.as_ref(), Destination::ExistingKey)?;
-        if tx.has_data && sync.segment.is_some() != row.encryption().is_some() {
+        if tx.has_data && sync.segments.is_empty() == row.encryption().is_some() {
             let text = format!("the data for `{path}` must be encrypted if and only if the file is encrypted");
             return Err(Error::invalid(text).into());
         }
     }
     if replaces_content {
-        return Ok(SyncPlan { segments: sync.segment.iter().cloned().collect(), ..SyncPlan::default() });
+        return Ok(SyncPlan { segments: sync.segments.clone(), ..SyncPlan::default() });
     }
     let Some(encryption) = row.encryption() else {
         let offset = row.length - row.last_blocks_length(sync.replaced_blocks)?;
@@ -230,7 +230,7 @@ pub(crate) fn plan_sync(
         plan.replaced_blocks += run.blocks;
         plan.segments.truncate(plan.segments.len().saturating_sub(run.segments));
     }
-    plan.segments.extend(sync.segment.clone());
+    plan.segments.extend_from_slice(&sync.segments);
     if plan.segments.len() > SEGMENTS_MAX {
         let text = format!("`{path}` would exceed the maximum of {SEGMENTS_MAX} encrypted segments");
         return Err(Error::new(ErrorCode::TooLarge, text).into());

@@ -9,18 +9,17 @@ use ozone_common::checksum::crc32c;
 use ozone_common::id::{BucketId, ClientId};
 use ozone_common::limits::{DELETE_KEYS_MAX, OBJECT_LENGTH_MAX};
 use ozone_common::name::KeyName;
-use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
 use super::encryption::{self};
 use crate::core::CoreError;
+use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
+use crate::core::blocks::copy::{NamedBlocks, OwnedSlices, Storage};
 use crate::core::command::{AclTarget, Address, Conditions, Data, DeleteKey, KeyAndVersion, Operation, RequiredAccess};
 use crate::core::directories::path::{Entry, EntryLocation, find_object};
 use crate::core::directories::tree;
-use crate::core::grants::claim::{BLOCKS_PER_COMMIT_MAX, claim};
 use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
 use crate::core::statistics::count::Sign;
@@ -33,12 +32,7 @@ use crate::tables::version::{VersionId, VersionRow};
 
 /// The blocks to append to a key.
 pub(crate) struct AppendedBlocks<'a> {
-    /// The new blocks, which the caller has already claimed from their grants.
-    pub blocks: &'a [Block],
-    /// The total length of the new blocks in bytes.
-    pub length: u64,
-    /// Returns the first command after which a row may have referred to the new block with an ID.
-    pub born: &'a dyn Fn(u64) -> u64,
+    pub slices: OwnedSlices,
     /// The key's new modification time.
     pub modified_ms: u64,
     /// The checksum of the new data.
@@ -47,8 +41,6 @@ pub(crate) struct AppendedBlocks<'a> {
     pub replaced_blocks: usize,
     /// If the key is encrypted, all of its segments after the append.
     pub segments: Vec<SegmentRow>,
-    /// Whether a new block is a fallback block.
-    pub has_fallback: bool,
 }
 
 /// The fields of a [`KeyRow`] that locate the key's data.
@@ -73,11 +65,17 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let AppendedBlocks { blocks, length, born, modified_ms, checksum, replaced_blocks, segments, has_fallback } =
-            appended;
+        let length = appended.slices.length();
+        let AppendedBlocks {
+            slices: OwnedSlices { slices, has_fallback },
+            modified_ms,
+            checksum,
+            replaced_blocks,
+            segments,
+        } = appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
-        if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + blocks.len() > BLOCKS_PER_COMMIT_MAX
+        if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + slices.len() > BLOCKS_PER_COMMIT_MAX
         {
             let message = format!(
                 "the key would exceed the maximum of {OBJECT_LENGTH_MAX} bytes or {BLOCKS_PER_COMMIT_MAX} blocks"
@@ -96,9 +94,7 @@ impl Tx<'_> {
             checksum: checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter())),
             ..self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?
         };
-        let kept = row.slices.len();
-        row.append(blocks, length);
-        self.mark_born(&mut row.slices[kept..], born);
+        row.append(slices);
         encryption::set_segments(&mut row.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
@@ -108,27 +104,30 @@ impl Tx<'_> {
     }
 
     /// Claims the blocks, or stores the inline value, of the key generation that this command creates. Returns the row
-    /// fields that locate the data.
+    /// fields that locate the data. `born` is the birth of the new blocks.
     ///
     /// # Errors
-    /// - The errors of [`claim`], for blocks.
+    /// - The errors of [`Self::take_blocks`], for blocks.
     /// - `InvalidArgument` if the inline value's length differs from `length`.
     /// - `TooLarge` if the inline value is larger than the bucket allows.
     pub(crate) fn store_data(
         &mut self,
-        bucket: &BucketRow,
-        replication: Replication,
+        storage: Storage<'_>,
         holder: ClientId,
         data: Data,
         length: u64,
+        born: u64,
         members: u32,
     ) -> Result<StoredData, CoreError> {
         match data {
-            Data::Blocks { blocks, grants } => {
-                let has_fallback = claim(self, holder, replication, &grants, &blocks, length)?;
-                Ok(StoredData { slices: key::slices(&blocks, length), has_fallback, ..StoredData::default() })
+            Data::Blocks { blocks: new, grants, shared } => {
+                let OwnedSlices { slices, has_fallback } =
+                    self.take_blocks(storage, NamedBlocks { holder, new, grants, shared, length, born })?;
+                let slices = key::compact(slices, length, self.stamp.sequence);
+                Ok(StoredData { slices, has_fallback, ..StoredData::default() })
             }
             Data::Inline(bytes) => {
+                let Storage { bucket, replication, .. } = storage;
                 let inline_max = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
                 if bytes.len() as u64 != length {
                     let message = format!("inline data has {} bytes, but the key length is {length}", bytes.len());

@@ -48,7 +48,7 @@ impl Test {
     /// Commits a key of one block that was granted for `replication`.
     pub fn put_block(&mut self, key_name: &[u8], replication: Replication) -> Outcome {
         let (blocks, grants) = self.block(replication);
-        let data = Data::Blocks { blocks, grants };
+        let data = Data::Blocks { blocks, grants, shared: None };
         let commit = CommitKey { length: LENGTH, data, ..put(self.address.clone(), key_name, "alice", "") };
         self.fixture.run(Command::CommitKey(commit))
     }
@@ -69,6 +69,7 @@ impl Test {
     pub fn put_part(&mut self, key_name: &[u8], upload: UploadId, replication: Replication) -> Outcome {
         let (blocks, grants) = self.block(replication);
         self.fixture.run(Command::CommitPart(CommitPart {
+            shared: None,
             holder: client(0),
             address: self.address.clone(),
             key: name(key_name),
@@ -154,7 +155,7 @@ fn keys_use_their_requested_replication() {
         let (blocks, grants) = test.block(granted);
         let commit = CommitKey {
             length: LENGTH,
-            data: Data::Blocks { blocks, grants },
+            data: Data::Blocks { blocks, grants, shared: None },
             intent: Intent::put("alice", metadata_with(requested)),
             ..put(test.address.clone(), b"key", "alice", "")
         };
@@ -202,6 +203,7 @@ fn parts_use_their_uploads_replication() {
             ] {
                 let (blocks, grants) = test.block(granted);
                 let outcome = test.fixture.run(Command::CommitPart(CommitPart {
+                    shared: None,
                     holder: client(0),
                     address: bucket_address.clone(),
                     key: key.clone(),
@@ -335,13 +337,13 @@ fn open_files_keep_the_replication_that_they_were_created_with() {
         test.set_replication("rs-3-2-1024k".parse().unwrap());
         let (blocks, grants) = test.block(expected);
         let sync = SyncFile {
-            segment: None,
+            segments: Vec::new(),
             holder: client(0),
             address: test.address.clone(),
             lease: opened.info.unwrap().lease,
             offset: 0,
             length: LENGTH,
-            data: Data::Blocks { blocks, grants },
+            data: Data::Blocks { blocks, grants, shared: None },
             close: true,
             replace_content: false,
             replaced_blocks: 0,

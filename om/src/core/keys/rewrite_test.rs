@@ -138,7 +138,7 @@ fn rewrite_fails_without_effect_unless_the_key_is_unchanged_closed_and_unlocked(
     let overwrite: Change = |test| Command::CommitKey(put(test.address.clone(), b"key", "bob", "new"));
     let append: Change = |test| {
         let (blocks, grants) = test.block_of(Replication::THREE, 1);
-        let data = Data::Blocks { blocks, grants };
+        let data = Data::Blocks { blocks, grants, shared: None };
         Command::CommitKey(CommitKey {
             intent: Intent::Append { checksum: None },
             length: 1,

@@ -35,7 +35,7 @@ pub(crate) fn accept_rollback(tx: &mut Tx<'_>, lost: Mark) -> Result<Op, CoreErr
     }
     if let Some(row) = restore {
         // A checkpoint predates the narrowing of its own pin.
-        super::pin::narrow(tx, &row.backup)?;
+        crate::core::blocks::pin::narrow(tx, &row.backup)?;
         restore::put(&mut tx.batch, &RestoreRow { is_accepted: true, ..row });
     }
     Ok(empty_response())

@@ -236,7 +236,7 @@ impl Test {
             bucket: None,
             key: name(&key),
             length,
-            data: Data::Blocks { blocks: blocks.clone(), grants },
+            data: Data::Blocks { blocks: blocks.clone(), grants, shared: None },
             intent: Intent::put("w", ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() }),
             conditions,
             members: 1,
@@ -357,6 +357,7 @@ impl Test {
         let earlier_error = self.not_found_error(&path).or_else(|| (!exists).then_some(ErrorCode::UploadNotFound));
         let md5 = Bytes::from(vec![self.random_below(2) as u8; 16]);
         let outcome = self.run(Command::CommitPart(CommitPart {
+            shared: None,
             holder: client(writer),
             address: address(&path),
             key: name(&key),

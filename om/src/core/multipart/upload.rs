@@ -14,10 +14,10 @@ use ozone_proto::om::v1::{self as om, CompletedPart, om_response::Op};
 
 use super::checksum;
 use super::index::{self, PartStart};
+use crate::core::blocks::copy::{NamedBlocks, OwnedSlices, Storage};
 use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Path, find_object};
-use crate::core::grants::claim::claim;
 use crate::core::keys::encryption::{Destination, check_default};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{Tx, empty_response};
@@ -101,23 +101,25 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     check_default(tx.view, &bucket_row, &commit.key, upload.meta.as_ref(), Destination::Upload)?;
     let replication = upload.replication();
     let block_replication = replication.unwrap_or_else(|| bucket_row.initial_replication());
-    let has_fallback = claim(tx, commit.holder, block_replication, &commit.grants, &commit.blocks, commit.length)?;
+    let CommitPart { holder, blocks: new, grants, shared, length, .. } = commit;
+    let named = NamedBlocks { holder, new, grants, shared, length, born: tx.stamp.sequence };
+    let storage = Storage { bucket: &bucket_row, replication: block_replication, is_encrypted };
+    let OwnedSlices { slices, has_fallback } = tx.take_blocks(storage, named)?;
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
         tx.free_part(bucket, old, block_replication)?;
     }
-    let mut row = PartRow {
+    let row = PartRow {
         length: commit.length,
         modified_ms: tx.stamp.now_ms,
         md5: commit.md5,
-        slices: key::slices(&commit.blocks, commit.length),
+        slices: key::compact(slices, length, 0),
         checksum: commit.checksum,
         salt: commit.salt,
         overhead: commit.overhead,
         has_fallback,
     };
-    tx.mark_committed(&mut row.slices);
     tx.batch.put(part::TABLE, part::key(bucket, commit.upload, commit.part).to_vec(), encode(&row));
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.add_part(replication, commit.length);

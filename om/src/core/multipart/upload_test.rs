@@ -56,6 +56,7 @@ fn ten_thousand_parts_become_one_key() {
         let md5 = Bytes::copy_from_slice(&u128::from(part).to_be_bytes());
         parts.push(CompletedPart { part: u32::from(part), md5: md5.clone(), checksum: None });
         let commit = CommitPart {
+            shared: None,
             holder: client(0),
             address: bucket_address.clone(),
             key: name(b"key"),

@@ -10,8 +10,9 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1 as om;
 
 use super::read::part_info;
+use crate::core::blocks::freed::{UNKNOWN_BIRTH, birth};
 use crate::core::multipart::index::{self, PartStart};
-use crate::tables::key::{self, EncryptionRow, KeyRow};
+use crate::tables::key::{self, EncryptionRow, KeyRow, Slice};
 use crate::tables::part::{self, PartRow, RunKey};
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode};
@@ -103,6 +104,43 @@ pub(crate) fn all_blocks(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Res
     Ok(contents.into_iter().flat_map(|contents| contents.blocks).map(|(id, block, _)| (id, block)).collect())
 }
 
+/// Returns the slices of the parts that overlap a range of a key, and the row's own if they follow, in order. Each has
+/// its length and its birth, so it keeps its meaning in another row.
+pub(crate) fn slices_in(view: &dyn Read, bucket: BucketId, row: &KeyRow, range: Range<u64>) -> Result<Vec<Slice>> {
+    let parts_length = row.parts_length()?;
+    let parts = match row.upload_id()? {
+        Some(upload) if range.start < parts_length => {
+            read_parts(view, (bucket, upload), parts_length, &PartSelector::Bytes(range), usize::MAX)?
+                .unwrap_or_default()
+        }
+        _ => Vec::new(),
+    };
+    // In a key's row, a birth of 0 would stand for the row's generation.
+    let whole = |slice: &Slice, length, row_birth| Slice {
+        sealed_length: slice.length_in(length),
+        committed: birth(slice, row_birth).max(1),
+        ..*slice
+    };
+    let mut found = Vec::new();
+    for (_, part) in &parts {
+        found.extend(part.slices.iter().map(|slice| whole(slice, part.length, UNKNOWN_BIRTH)));
+    }
+    if ends_parts(&parts, parts_length) {
+        found.extend(row.slices.iter().map(|slice| whole(slice, row.length, row.generation)));
+    }
+    Ok(found)
+}
+
+/// Like [`slices_in`], for the whole key.
+pub(crate) fn all_slices(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Vec<Slice>> {
+    slices_in(view, bucket, row, 0..u64::MAX)
+}
+
+/// Returns whether the row's own slices follow `parts` without a gap.
+fn ends_parts(parts: &[PlacedPart], parts_length: u64) -> bool {
+    parts.last().is_none_or(|(start, part)| start.stored_offset + part.length == parts_length)
+}
+
 fn requested_range(row: &KeyRow, request: &om::LookupKey) -> Range<u64> {
     match request {
         om::LookupKey { only_range: true, part_count: 1.., .. } => 0..u64::MAX,
@@ -191,7 +229,7 @@ fn blocks(
         let blocks = key::blocks(&part.slices, part.length);
         add(start.stored_offset, blocks.ok_or_else(|| corrupt(part::TABLE, "block id has no valid container id"))?);
     }
-    if parts.last().is_none_or(|(start, part)| start.stored_offset + part.length == parts_length) {
+    if ends_parts(parts, parts_length) {
         add(parts_length, row.blocks()?);
     }
     Ok(found)

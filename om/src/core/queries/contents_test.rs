@@ -12,9 +12,9 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::read::{self, KeyDetails};
+use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::command::{Command, Layout, OpenMode, Versioning};
 use crate::core::find_bucket;
-use crate::core::grants::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::metered_bucket::MeteredBucket;
 use crate::core::test_support::{name, seeds};
 use crate::tables::{LAYOUT, encode, key, part};

@@ -64,6 +64,10 @@ pub fn inline_max_of(setting: u32, bucket: &BucketRow, replication: Replication,
     }
 }
 
+const fn durability(bucket: &BucketRow) -> common::Durability {
+    if bucket.has_memory_durability() { common::Durability::Memory } else { common::Durability::Disk }
+}
+
 /// Converts a bucket to its wire form. For a link, only the link's own fields are set.
 pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow, inline_max: u32) -> om::BucketInfo {
     if let Some(link) = &row.link {
@@ -83,7 +87,7 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
         owner: row.owner.clone(),
         layout: row.layout().name().to_owned(),
         replication: key::replication_of(row.replication).to_string(),
-        durability: if row.durability == 2 { 2 } else { 1 },
+        durability: durability(row).into(),
         inline: row.inline as i32,
         created_ms: row.created_ms,
         modified_ms: row.created_ms.saturating_add(row.modified_after_ms),
@@ -157,6 +161,8 @@ pub(crate) struct KeyDetails {
     pub inline_crc32c: Option<u32>,
     /// The segments of an encrypted key. Empty unless data was requested.
     pub segments: Vec<om::Segment>,
+    /// The durability with which the blocks were written.
+    pub durability: common::Durability,
 }
 
 /// The result of [`find_key`]: a key's row and its bucket's row.
@@ -285,7 +291,16 @@ pub(crate) fn describe_range(
     }
     let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     let settings_revision = bucket.settings_revision;
-    Ok(Some(KeyDetails { settings_revision, info, range, blocks, inline, inline_crc32c, segments }))
+    Ok(Some(KeyDetails {
+        settings_revision,
+        info,
+        range,
+        blocks,
+        inline,
+        inline_crc32c,
+        segments,
+        durability: durability(bucket),
+    }))
 }
 
 /// Looks up several keys of a bucket. The result has an empty entry for each key that does not exist.

@@ -157,7 +157,8 @@ impl Bucket {
         let (blocks, grants) = self.write(replication, count, &[]);
         let empty = put(at(), &encode(key), "alice", "");
         let intent = if append { Intent::Append { checksum: None } } else { empty.intent };
-        let (data, length) = (Data::Blocks { blocks, grants: grants.clone() }, count as u64 * BLOCK_LENGTH);
+        let (data, length) =
+            (Data::Blocks { blocks, grants: grants.clone(), shared: None }, count as u64 * BLOCK_LENGTH);
         self.commit(Command::CommitKey(CommitKey { data, length, intent, ..empty }), &grants)
     }
 
@@ -169,6 +170,7 @@ impl Bucket {
         for part in [1, 3] {
             let (blocks, grants) = self.write(Replication::THREE, 1, &[]);
             let commit = CommitPart {
+                shared: None,
                 holder: client(0),
                 address: at(),
                 key: key.clone(),
@@ -224,8 +226,8 @@ impl Bucket {
             lease: row.lease,
             offset: row.length - replaced * BLOCK_LENGTH,
             length: (replaced + 1) * BLOCK_LENGTH,
-            segment: None,
-            data: Data::Blocks { blocks, grants: grants.clone() },
+            segments: Vec::new(),
+            data: Data::Blocks { blocks, grants: grants.clone(), shared: None },
             close,
             replace_content: false,
             replaced_blocks: copies.len() as _,

@@ -13,6 +13,7 @@ use ozone_common::id::DirectoryId;
 use ozone_proto::om::v1 as om;
 
 use super::{Site, rounds, uploads};
+use crate::core::blocks::copy::Storage;
 use crate::core::buckets::replication;
 use crate::core::command::{CommitKey, Intent};
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
@@ -215,7 +216,9 @@ fn whole_file(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<
     if commit.length != 0 {
         encryption::check_default(tx.view, bucket, &commit.key, meta.as_ref(), Destination::NewKey)?;
     }
-    let data = tx.store_data(bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
+    let storage =
+        Storage { bucket, replication, is_encrypted: meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) };
+    let data = tx.store_data(storage, commit.holder, commit.data, commit.length, tx.stamp.sequence, commit.members)?;
     Ok(KeyRow {
         generation: tx.stamp.sequence,
         length: commit.length,

@@ -1,6 +1,6 @@
 //! Charges directories for the data that their snapshots hold, unless another owner of the same blocks is charged.
 //!
-//! A restored file [shares](crate::core::sharing) the blocks of the row that owns its source's data. Both are listed
+//! A restored file [shares](crate::core::blocks::restored) the blocks of the row that owns its source's data. Both are listed
 //! in the [`SharedRow`] of their first block, for as long as each is a file or is held by a directory's snapshot. A
 //! change of that list changes the charges by the difference in [`SharedRow::uncharged`].
 
@@ -21,7 +21,7 @@ use crate::migrate;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
-use crate::tables::shared::{OwnerRow, SharedRow};
+use crate::tables::shared::{Lineage, OwnerRow, SharedRow};
 use crate::tables::snapshot::{self, MoveRow, Scope, ScopeRow};
 use crate::tables::{self, decode, split_u64};
 
@@ -32,12 +32,12 @@ const MOVES_MAX: usize = 1000;
 /// Stands for a holder that was deleted, and so has no charge, until it has passed the row on.
 const DELETED_SNAPSHOT: u64 = u64::MAX;
 
-/// Returns the ID of a row's first block, if it has blocks.
-fn first_block(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> ozone_kvstore::Result<Option<u64>> {
-    let Some(upload) = row.upload_id()? else { return Ok(row.slices.first().map(|slice| slice.block)) };
+/// Returns the lineage of a row's first block, if it has blocks.
+fn first_lineage(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> ozone_kvstore::Result<Option<Lineage>> {
+    let Some(upload) = row.upload_id()? else { return Ok(row.slices.first().map(|slice| Lineage::of(bucket, slice))) };
     let first = view.scan_prefix(part::TABLE, &part::prefix(bucket, upload), Bound::Unbounded)?.next();
     let part = first.map(|entry| decode::<PartRow>(part::TABLE, entry?.1)).transpose()?;
-    Ok(part.and_then(|part| part.slices.first().map(|slice| slice.block)))
+    Ok(part.and_then(|part| part.slices.first().map(|slice| Lineage::of(bucket, slice))))
 }
 
 /// Returns the bytes for which a directory is charged, because its snapshot `sequence` holds `row`.
@@ -49,7 +49,7 @@ pub(in crate::core) fn of_row(
     row: &KeyRow,
 ) -> ozone_kvstore::Result<u64> {
     let shared =
-        first_block(view, bucket, row)?.map(|block| crate::tables::shared::get(view, bucket, block)).transpose()?;
+        first_lineage(view, bucket, row)?.map(|lineage| crate::tables::shared::get(view, lineage)).transpose()?;
     let mut uncharged = shared.iter().flat_map(SharedRow::uncharged);
     let own = uncharged.find(|(owner, _)| (owner.generation, owner.snapshot) == (row.generation, sequence));
     Ok(row.replicated_bytes() - own.map_or(0, |(_, bytes)| bytes))
@@ -128,8 +128,8 @@ impl Tx<'_> {
         if !self.shares_blocks(bucket)? || !self.has_directories(bucket)? {
             return Ok(());
         }
-        let Some(block) = first_block(self.view, bucket, row)? else { return Ok(()) };
-        let before = self.read_shared(bucket, block)?;
+        let Some(lineage) = first_lineage(self.view, bucket, row)? else { return Ok(()) };
+        let before = self.owners.lineage(self.view, lineage)?;
         let mut after: SharedRow = before.clone();
         change(&mut after.owners);
         if after == before {
@@ -141,7 +141,7 @@ impl Tx<'_> {
                 *charges.entry((owner.directory, owner.snapshot)).or_default() += sign * bytes.cast_signed();
             }
         }
-        self.shared_blocks.insert((bucket, block), after);
+        self.owners.set_lineage(lineage, after);
         for ((directory, sequence), bytes) in charges.into_iter().filter(|(_, bytes)| *bytes != 0) {
             self.charge((Scope { bucket, directory: DirectoryId(directory) }, sequence), bytes, file)?;
         }

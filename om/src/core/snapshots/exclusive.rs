@@ -3,7 +3,7 @@
 //! It reads the rows that [the deletion](super::reclaim) would examine, so its cost follows the data that only this
 //! snapshot retains. A stored counter would have to change with the deletion of each neighbour.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
@@ -11,13 +11,15 @@ use ozone_kvstore::Read;
 
 use super::history::has_snapshot_between;
 use super::{holder, reclaim};
-use crate::core::queries::contents::all_blocks;
+use crate::core::blocks::owners::{Owners, Remaining};
+use crate::core::queries::contents::all_slices;
 use crate::core::{CoreError, NamespaceView};
+use crate::tables;
 use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::past::{self, PastRow};
+use crate::tables::shared::Lineage;
 use crate::tables::snapshot::{self, SnapshotRow};
-use crate::tables::{self, shared};
 
 /// The data that only one snapshot retains.
 #[derive(Default)]
@@ -26,8 +28,8 @@ pub(super) struct Exclusive {
     pub bytes: u64,
     /// The number of rows that were examined. If it has reached `Limits::exclusive_rows`, `bytes` is a lower bound.
     pub examined: usize,
-    /// For each shared block, the number of its owners that were found.
-    owners: BTreeMap<u64, u64>,
+    /// The owners that would remain without the rows that were found.
+    owners: Owners,
 }
 
 impl Exclusive {
@@ -65,13 +67,10 @@ impl Exclusive {
     fn add(&mut self, view: &dyn Read, bucket: &BucketRow, row: &KeyRow) -> Result<(), CoreError> {
         let id = BucketId(bucket.id);
         let mut bytes = row.replicated_bytes();
-        for (_, block) in if bucket.shares_blocks { all_blocks(view, id, row)? } else { Vec::new() } {
-            let shared = shared::get(view, id, block.id)?;
-            let Some(share) = shared.bytes.checked_div(shared.extra_owners) else { continue };
-            let found = self.owners.entry(block.id).or_default();
-            *found += 1;
-            if *found <= shared.extra_owners {
-                bytes = bytes.saturating_sub(share);
+        for slice in all_slices(view, id, row)? {
+            match self.owners.remove(view, Lineage::of(id, &slice), bucket.shares_blocks)? {
+                Remaining::Lineage(kept) | Remaining::Copies(kept) => bytes = bytes.saturating_sub(kept),
+                Remaining::Nothing => {}
             }
         }
         self.bytes = self.bytes.saturating_add(bytes);

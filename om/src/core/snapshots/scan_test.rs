@@ -67,7 +67,7 @@ impl SnapshotTest {
 
     fn close_with_data(&mut self, lease: u64) {
         let sync = SyncFile {
-            segment: None,
+            segments: Vec::new(),
             epoch: 0,
             concat_id: 0,
             sets_time: None,

@@ -4,7 +4,7 @@ use ozone_kvstore::Read;
 
 use super::task::Object;
 use crate::core::CoreError;
-use crate::core::freed::{UNKNOWN_BIRTH, birth};
+use crate::core::blocks::freed::{UNKNOWN_BIRTH, birth};
 use crate::tables::bucket::BucketRow;
 use crate::tables::hold::{self, HoldRow};
 use crate::tables::pinned::{self, Lifetime, Window};

@@ -40,8 +40,8 @@ use ozone_common::replication::Replication;
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
+use crate::core::blocks::grant;
 use crate::core::command::{AcquireGrant, Address, RewriteWork};
-use crate::core::grants::grant;
 use crate::core::keys::rewrite;
 use crate::core::transaction::{Tx, empty_response};
 

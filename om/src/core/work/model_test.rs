@@ -121,6 +121,7 @@ impl Run {
                 for part in 1..=2 {
                     let (blocks, grants) = self.test.data(self.granted(self.replication), 5 << 20);
                     self.test.bucket.run(Command::CommitPart(CommitPart {
+                        shared: None,
                         holder: client(0),
                         address: address.clone(),
                         key: name(key.as_bytes()),
@@ -155,8 +156,8 @@ impl Run {
             lease,
             offset,
             length: LARGE,
-            segment: None,
-            data: Data::Blocks { blocks, grants },
+            segments: Vec::new(),
+            data: Data::Blocks { blocks, grants, shared: None },
             close: offset != 0,
             replace_content: false,
             replaced_blocks: 0,

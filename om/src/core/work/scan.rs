@@ -20,7 +20,7 @@ use ozone_kvstore::Read;
 use super::queue;
 use super::task::Object;
 use crate::core::CoreError;
-use crate::core::maintenance::purge::next_rows;
+use crate::core::blocks::purge::next_rows;
 use crate::core::queries::contents::all_blocks;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow};

@@ -9,17 +9,19 @@ use ozone_proto::lifecycle::STORAGE_CLASS_HEADER;
 use ozone_proto::om::v1::WorkReason;
 
 use super::fragments;
+use crate::core::blocks::owners::{Owners, Remaining};
 use crate::core::directories::path::path_of;
 use crate::core::lifecycle::due_transition;
-use crate::core::queries::contents::all_blocks;
+use crate::core::queries::contents::all_slices;
 use crate::core::snapshots::holder;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::expiry::{Item, ItemRow, Kind};
 use crate::tables::key::{self, KeyRow, MetaRow, Pair};
+use crate::tables::past;
+use crate::tables::shared::Lineage;
 use crate::tables::version::VersionRow;
 use crate::tables::work::{Amount, StateRow};
-use crate::tables::{past, shared};
 
 /// A current key or a noncurrent version. Directories and delete markers are not objects.
 #[derive(Clone, Debug)]
@@ -152,12 +154,16 @@ impl Object {
         Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
     }
 
-    /// Returns whether another row owns the object's first block too, and so probably the others.
+    /// Returns whether one of the object's blocks has another owner.
     pub fn is_shared(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
         let id = BucketId(bucket.id);
-        let blocks = if bucket.shares_blocks { all_blocks(view, id, &self.row)? } else { Vec::new() };
-        let Some((_, first)) = blocks.first() else { return Ok(false) };
-        Ok(shared::get(view, id, first.id)?.extra_owners != 0)
+        let mut owners = Owners::default();
+        for slice in all_slices(view, id, &self.row)? {
+            if owners.remove(view, Lineage::of(id, &slice), bucket.shares_blocks)? != Remaining::Nothing {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Applies `change`, which is [`Amount::plus`] or [`Amount::minus`], to the counters that include the object.

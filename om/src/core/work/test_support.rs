@@ -140,7 +140,7 @@ impl Test {
     pub fn try_put(&mut self, key: &str, granted: Replication, length: u64, metadata: ObjectMetadata) -> Outcome {
         let (blocks, grants) = self.data(granted, length);
         let empty = put(self.address(), key.as_bytes(), "o", "");
-        let data = Data::Blocks { blocks, grants };
+        let data = Data::Blocks { blocks, grants, shared: None };
         self.bucket.try_run(Command::CommitKey(CommitKey { length, intent: Intent::put("o", metadata), data, ..empty }))
     }
 

@@ -242,7 +242,7 @@ impl Test {
         // An append moves the slices of a long key to parts.
         let count = if self.fixture.one_in(12) { 32 } else { 1 + self.fixture.rng.below(2) };
         let ((blocks, grants), append) = (self.write(replication, count), appended_to.is_some());
-        let (data, length) = (Data::Blocks { blocks, grants }, count * LENGTH);
+        let (data, length) = (Data::Blocks { blocks, grants, shared: None }, count * LENGTH);
         let empty = put(address, key.as_bytes(), "o", "");
         let intent = if append { Intent::Append { checksum: None } } else { empty.intent };
         self.run(Command::CommitKey(CommitKey { data, length, intent, ..empty }))
@@ -280,8 +280,8 @@ impl Test {
             lease: row.lease,
             offset: if replace_content { 0 } else { row.length - replaced * LENGTH },
             length: (1 + replaced) * LENGTH,
-            segment: None,
-            data: Data::Blocks { blocks, grants },
+            segments: Vec::new(),
+            data: Data::Blocks { blocks, grants, shared: None },
             close: self.fixture.one_in(2),
             replace_content,
             replaced_blocks: replaced as usize,
@@ -307,6 +307,7 @@ impl Test {
         let Upload { address, key, id, .. } = self.model.uploads[index].clone();
         let (blocks, grants) = self.write(Replication::THREE, 1);
         self.run(Command::CommitPart(CommitPart {
+            shared: None,
             holder: client(0),
             address,
             key,
@@ -587,8 +588,8 @@ fn a_pin_keeps_the_block_of_a_write_stream() {
                 lease,
                 offset: index * LENGTH,
                 length: LENGTH,
-                segment: None,
-                data: Data::Blocks { blocks, grants },
+                segments: Vec::new(),
+                data: Data::Blocks { blocks, grants, shared: None },
                 close: false,
                 replace_content: false,
                 replaced_blocks: 0,

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use ozone_common::id::BucketId;
 use ozone_common::replication::Replication;
 
-use super::transaction::Tx;
-use super::{CoreError, Hint};
+use crate::core::transaction::Tx;
+use crate::core::{CoreError, Hint};
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
 use crate::tables::key::{KeyRow, Slice};
 use crate::tables::meta::{self, GlobalCounter};
@@ -33,7 +33,7 @@ pub(crate) const fn birth(slice: &Slice, row_birth: u64) -> u64 {
 
 /// The blocks that a command has freed so far.
 #[derive(Default)]
-pub(super) struct Freed {
+pub(crate) struct Freed {
     /// The blocks that have yet to be compared with the pins, by their birth.
     by_birth: BTreeMap<u64, PinnedRow>,
     /// The blocks that no pin holds.
@@ -58,12 +58,7 @@ fn append(to: &mut PinnedRow, blocks: PinnedRow) {
 impl Tx<'_> {
     /// Records this command as the birth of the slices that it adds to a part, or to a key of an earlier generation.
     pub fn mark_committed(&self, slices: &mut [Slice]) {
-        self.mark_born(slices, |_| self.stamp.sequence);
-    }
-
-    /// Records the birth of each slice, which `born` returns for its block's ID.
-    pub fn mark_born(&self, slices: &mut [Slice], born: impl Fn(u64) -> u64) {
-        slices.iter_mut().for_each(|slice| slice.committed = born(slice.block));
+        slices.iter_mut().for_each(|slice| slice.committed = self.stamp.sequence);
     }
 
     /// Frees blocks of unknown size, to which no row referred before the command `born`.
@@ -84,7 +79,7 @@ impl Tx<'_> {
         self.free_committed(bucket, (&part.slices, part.length), replication, UNKNOWN_BIRTH)
     }
 
-    /// Frees the slices of a row or part of `row_length` bytes, except those that [another row](super::sharing) owns.
+    /// Frees the slices of a row or part of `row_length` bytes, except those that [another row](super::owners) owns.
     fn free_committed(
         &mut self,
         bucket: BucketId,
@@ -93,7 +88,7 @@ impl Tx<'_> {
         row_birth: u64,
     ) -> Result<(), CoreError> {
         for slice in slices {
-            if !self.remove_extra_owner(bucket, slice.block)? {
+            if self.remove_owner(bucket, slice)? {
                 let blocks = self.freed.by_birth.entry(birth(slice, row_birth)).or_default();
                 blocks.bytes = blocks.bytes.saturating_add(replication.stored(slice.length_in(row_length)));
                 blocks.ranges.push(BlockSpan { first: slice.block, extra_count: 0 });
@@ -138,7 +133,7 @@ impl Tx<'_> {
     }
 
     /// Writes the rows for the blocks that this command has freed.
-    pub(super) fn write_freed(&mut self) -> Result<(), CoreError> {
+    pub fn write_freed(&mut self) -> Result<(), CoreError> {
         let sequence = self.stamp.sequence;
         if !self.freed.by_birth.is_empty() {
             let windows = pinned::windows(self.view)?;

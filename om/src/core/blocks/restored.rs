@@ -1,24 +1,21 @@
-//! Lets a new key share the blocks of another row, so that a restore copies no data.
-//!
-//! Each row still owns its data and frees it as usual. The table [`shared`] counts a block's additional owners, and
-//! freeing such a block only lowers that count. Part rows and inline values are never shared, but copied.
+//! Lets a restored key share the blocks of an earlier row in its bucket, as a further [owner](super::owners) in their
+//! lineages. Part rows and inline values are never shared, but copied.
 
-use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::Read;
 
-use super::CoreError;
 use super::freed::birth;
-use super::multipart::index::PartStart;
-use super::transaction::Tx;
+use crate::core::CoreError;
+use crate::core::multipart::index::PartStart;
+use crate::core::transaction::Tx;
 use crate::tables::key::{self, KeyRow, Slice};
 use crate::tables::part::{self, PartRow};
-use crate::tables::shared::{self, SharedRow};
+use crate::tables::shared::Lineage;
 use crate::tables::upload::UploadId;
-use crate::tables::{corrupt, decode, encode, value};
+use crate::tables::{corrupt, decode, value};
 
 impl Tx<'_> {
     /// Returns a row of this command's generation that has the data of `source`, and no metadata.
@@ -103,53 +100,10 @@ impl Tx<'_> {
             let before = replication.stored(*end);
             *end += slice.length_in(length);
             let bytes = replication.stored(*end).saturating_sub(before);
-            let row = self.shared_row(bucket, slice.block)?;
-            row.extra_owners += 1;
-            row.bytes = row.bytes.saturating_add(bytes);
+            self.owners.add_restored(self.view, Lineage::of(bucket, slice), bytes)?;
             let usage = self.usage(bucket, DirectoryId::ROOT)?;
             usage.shared_bytes = usage.shared_bytes.saturating_add(bytes);
         }
         Ok(())
-    }
-
-    fn shared_row(&mut self, bucket: BucketId, block: u64) -> Result<&mut SharedRow, CoreError> {
-        Ok(match self.shared_blocks.entry((bucket, block)) {
-            Entry::Occupied(row) => row.into_mut(),
-            Entry::Vacant(slot) => slot.insert(shared::get(self.view, bucket, block)?),
-        })
-    }
-
-    /// Returns the row of a block, with this command's changes.
-    pub(super) fn read_shared(&self, bucket: BucketId, block: u64) -> Result<SharedRow, CoreError> {
-        match self.shared_blocks.get(&(bucket, block)) {
-            Some(row) => Ok(row.clone()),
-            None => Ok(shared::get(self.view, bucket, block)?),
-        }
-    }
-
-    /// Removes an owner from a block if it has several. Returns whether it had.
-    pub(super) fn remove_extra_owner(&mut self, bucket: BucketId, block: u64) -> Result<bool, CoreError> {
-        if !self.shares_blocks(bucket)? {
-            return Ok(false);
-        }
-        let SharedRow { extra_owners, bytes, owners } = self.read_shared(bucket, block)?;
-        let Some(share) = bytes.checked_div(extra_owners) else { return Ok(false) };
-        let row = SharedRow { extra_owners: extra_owners - 1, bytes: bytes - share, owners };
-        self.shared_blocks.insert((bucket, block), row);
-        if self.latest_bucket(bucket)?.is_some() {
-            let usage = self.usage(bucket, DirectoryId::ROOT)?;
-            usage.shared_bytes = usage.shared_bytes.saturating_sub(share);
-        }
-        Ok(true)
-    }
-
-    /// Writes the rows of the blocks whose owners this command has changed.
-    pub(super) fn write_shared_blocks(&mut self) {
-        for ((bucket, block), row) in std::mem::take(&mut self.shared_blocks) {
-            match row.extra_owners {
-                0 => self.batch.delete(shared::TABLE, shared::key(bucket, block)),
-                _ => self.batch.put(shared::TABLE, shared::key(bucket, block), encode(&row)),
-            }
-        }
     }
 }

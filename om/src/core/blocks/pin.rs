@@ -1,4 +1,4 @@
-//! Commands that create, narrow and remove the pins of backups. See [`crate::tables::hold`] and [`crate::core::freed`].
+//! Commands that create, narrow and remove the pins of backups. See [`crate::tables::hold`] and [`crate::core::blocks::freed`].
 
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
@@ -84,7 +84,7 @@ fn pin(tx: &mut Tx<'_>, name: &str, ttl_ms: u64) -> Result<(), CoreError> {
 }
 
 /// See [`PinChange::Narrow`].
-pub(super) fn narrow(tx: &mut Tx<'_>, backup: &str) -> Result<(), CoreError> {
+pub(crate) fn narrow(tx: &mut Tx<'_>, backup: &str) -> Result<(), CoreError> {
     let Some(hold) = hold::get(tx.view, &hold_name(backup))? else { return Ok(()) };
     let mut windows = pinned::windows(tx.view)?;
     if let Some(window) = windows.iter_mut().find(|window| window.from == hold.from_sequence && window.through == 0) {
