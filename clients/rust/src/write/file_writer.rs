@@ -493,6 +493,7 @@ impl FileWriter {
             segments: hold.content.segments().to_vec(),
             shared: None,
             added_crc32c: None,
+            added_length: 0,
             blocks,
             grants,
             is_inline: inline.is_some(),
