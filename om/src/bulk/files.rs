@@ -144,8 +144,10 @@ pub(super) fn load(load: &Load<'_>) -> Result<Loaded, CoreError> {
     let digest = load.ingest(&[key::TABLE, inode::TABLE, value::TABLE], |part, digest| {
         let (row_keys, mut row) = (Vec::from_iter(part.clone().map(row_key)), template.clone());
         let rows = part.clone().zip(&row_keys).map(|(n, row_key)| {
-            (row.inode, row.last_lease, row.generation) = (opened(n), opened(n), opened(n) + 1);
-            (row.modified_ms, row.inline_crc32c) = (first.now_ms + n / 1000, Some(crc32c(&data_of(n))));
+            (row.identity.inode, row.identity.last_lease, row.identity.generation) =
+                (opened(n), opened(n), opened(n) + 1);
+            (row.metadata.modified_ms, row.content.inline_crc32c) =
+                (first.now_ms + n / 1000, Some(crc32c(&data_of(n))));
             (row_key, row.encode_to_vec())
         });
         load.write((key::TABLE, &part), digest, rows)?;
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!((used.keys, used.bytes, used.directories), (100, 800, 1 + 5 + 15));
         for n in 0..100 {
             let entry = path::find(&NamespaceView::uncached(store), &job.bucket, &name(n), None).unwrap().unwrap();
-            assert_eq!(entry.row.inline_crc32c, Some(crc32c(&data_of(n))));
+            assert_eq!(entry.row.content.inline_crc32c, Some(crc32c(&data_of(n))));
         }
         assert!(Error::from(load(&job).unwrap_err()).message.contains("must be empty"));
     }

@@ -20,7 +20,7 @@ use crate::core::statistics::count::count_loaded;
 use crate::core::{CoreError, NamespaceView};
 use crate::migrate;
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::{self, ChecksumRow, KeyRow};
+use crate::tables::key::{self, ChecksumRow, Content, Identity, KeyRow, Metadata};
 use crate::tables::statistics::directory_length;
 
 /// Number of runs of keys that are counted in one batch.
@@ -88,15 +88,17 @@ fn add_to_runs(runs: &mut Vec<(Bytes, u64)>, bucket: &BucketRow, name: Bytes) {
 fn encode_row(first: Stamp, n: u64) -> Vec<u8> {
     let random = |salt| super::random(n, salt);
     let row = KeyRow {
-        generation: first.sequence + n,
-        modified_ms: first.now_ms + n / 1000,
-        etag_md5: [random(0xbf58_476d_1ce4_e5b9), random(0x94d0_49bb_1331_11eb)].concat().into(),
-        content_type: CONTENT_TYPE,
-        checksum: Some(ChecksumRow {
-            algorithm: CHECKSUM_ALGORITHM,
-            value: random(0xd6e8_feb8_6659_fd93).to_vec().into(),
-            ..ChecksumRow::default()
-        }),
+        identity: Identity { generation: first.sequence + n, ..Identity::default() },
+        content: Content {
+            etag_md5: [random(0xbf58_476d_1ce4_e5b9), random(0x94d0_49bb_1331_11eb)].concat().into(),
+            checksum: Some(ChecksumRow {
+                algorithm: CHECKSUM_ALGORITHM,
+                value: random(0xd6e8_feb8_6659_fd93).to_vec().into(),
+                ..ChecksumRow::default()
+            }),
+            ..Content::default()
+        },
+        metadata: Metadata { modified_ms: first.now_ms + n / 1000, content_type: CONTENT_TYPE, ..Metadata::default() },
         ..KeyRow::default()
     };
     row.encode_to_vec()

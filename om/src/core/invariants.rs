@@ -203,11 +203,11 @@ impl Checker {
             let row: KeyRow = decode(key::TABLE, row_value)?;
             if row.is_subdirectory() {
                 let parent = name.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
-                let directory = (bucket.get(), row.directory);
+                let directory = (bucket.get(), row.identity.directory);
                 if self.parents.insert(directory, parent).is_some() || !name.ends_with(b"/") {
                     self.violations.push(format!("directory {directory:?} exists twice or has a file's name"));
                 }
-                if row.implicit {
+                if row.identity.implicit {
                     self.implicit.insert(directory);
                 }
             }
@@ -372,8 +372,8 @@ impl Checker {
             let is_marker = version.is_marker();
             let row = version.into_row();
             let name = format!("version {generation} of key {:?} of bucket {bucket}", String::from_utf8_lossy(&key));
-            if row.generation != generation {
-                self.violations.push(format!("{name} has a row of generation {}", row.generation));
+            if row.identity.generation != generation {
+                self.violations.push(format!("{name} has a row of generation {}", row.identity.generation));
             }
             self.usage.entry((id, 0)).or_default().add_version(&row);
             let is_first = !row.is_hidden() && previous_key.replace((id, key.clone())) != Some((id, key.clone()));
@@ -433,8 +433,9 @@ impl Checker {
         for (row_key, row_value) in rows(view, key::TABLE)? {
             let (bucket, name) = key::split(&row_key)?;
             let row: KeyRow = decode(key::TABLE, row_value)?;
-            if row.is_open() && open.remove(&(bucket, row.lease)).as_deref() != Some(name) {
-                self.violations.push(format!("lease {} in bucket {bucket} is missing or names another key", row.lease));
+            if row.is_open() && open.remove(&(bucket, row.identity.lease)).as_deref() != Some(name) {
+                self.violations
+                    .push(format!("lease {} in bucket {bucket} is missing or names another key", row.identity.lease));
             }
         }
         self.violations.extend(
@@ -482,26 +483,27 @@ impl Checker {
             self.add_owner(id.get(), name.to_owned());
         }
         if row.is_inline() {
-            let value_key = value::key(bucket, row.generation);
+            let value_key = value::key(bucket, row.identity.generation);
             let bytes = view.get(value::TABLE, &value_key)?.unwrap_or_default();
-            if row.inline_crc32c.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&bytes)) {
+            if row.content.inline_crc32c.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&bytes)) {
                 self.violations.push(format!("inline value {value_key:02x?} does not match its checksum"));
             }
             length += bytes.len() as u64;
             self.inline_values.insert(value_key);
         }
-        if !row.upload.is_empty() {
+        if !row.content.upload.is_empty() {
             let mut prefix = bucket.get().to_be_bytes().to_vec();
-            prefix.extend_from_slice(&row.upload);
+            prefix.extend_from_slice(&row.content.upload);
             for entry in view.scan_prefix(part::TABLE, &prefix, Bound::Unbounded)? {
                 length += decode::<PartRow>(part::TABLE, entry?.1)?.length;
             }
-            if !self.uploads.insert((bucket.get(), row.upload.clone())) {
+            if !self.uploads.insert((bucket.get(), row.content.upload.clone())) {
                 self.violations.push(format!("{name} shares its parts with another key"));
             }
         }
-        if length != row.length {
-            self.violations.push(format!("{name} has {length} bytes of data, but its row records {}", row.length));
+        if length != row.content.length {
+            self.violations
+                .push(format!("{name} has {length} bytes of data, but its row records {}", row.content.length));
         }
         Ok(())
     }

@@ -480,12 +480,12 @@ impl<'a> Tx<'a> {
     /// if that is later than the default time. The caller must update or delete the row itself.
     pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) -> Result<(), CoreError> {
         self.delay_frees(not_before_ms);
-        self.free_slices(bucket, &row.slices, row)?;
+        self.free_slices(bucket, &row.content.slices, row)?;
         if row.is_inline() {
-            self.batch.delete(value::TABLE, value::key(bucket, row.generation).to_vec());
+            self.batch.delete(value::TABLE, value::key(bucket, row.identity.generation).to_vec());
         }
-        if !row.upload.is_empty() {
-            self.free_upload(bucket, row.upload.clone(), row.replication());
+        if !row.content.upload.is_empty() {
+            self.free_upload(bucket, row.content.upload.clone(), row.replication());
         }
         Ok(())
     }
@@ -534,10 +534,11 @@ impl<'a> Tx<'a> {
 
     /// Makes an implicit directory explicit. Does nothing if the directory is already explicit.
     pub fn make_explicit(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
-        if !row.implicit {
+        if !row.identity.implicit {
             return Ok(());
         }
-        let row = KeyRow { implicit: false, ..self.supersede(bucket, name, row)? };
+        let mut row = self.supersede(bucket, name, row)?;
+        row.identity.implicit = false;
         self.put_row(bucket, name, &row)
     }
 
@@ -553,7 +554,7 @@ impl<'a> Tx<'a> {
         }
         for (depth, directory) in ancestors.iter().enumerate().rev() {
             let is_removed = self.deleted_usage.contains(&(bucket, directory.id));
-            if is_removed || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
+            if is_removed || !directory.row.identity.implicit || !self.usage(bucket, directory.id)?.is_empty() {
                 return Ok(());
             }
             if policy == EmptyDirectoryPolicy::Keep

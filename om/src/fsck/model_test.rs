@@ -146,7 +146,7 @@ impl Test {
         let id = BucketId(bucket::get(&*store, "vol", "fixed").unwrap().unwrap().id);
         let directory = path.iter().fold(0u64, |parent, part| {
             let name = [&parent.to_be_bytes()[..], part.as_bytes(), b"/"].concat();
-            key::get(&*store, id, &name).unwrap().unwrap().directory
+            key::get(&*store, id, &name).unwrap().unwrap().identity.directory
         });
         self.edit(usage::TABLE, &usage::key(id, DirectoryId(directory)), change);
     }

@@ -326,14 +326,16 @@ impl State {
         self.run(Command::OpenFile(open))?;
         let store = self.log.store();
         let rows = store.scan_prefix(key::TABLE, &[], std::ops::Bound::Unbounded).unwrap();
-        let row = rows.map(|row| decode::<KeyRow>(key::TABLE, row.unwrap().1).unwrap()).max_by_key(|row| row.lease)?;
+        let row = rows
+            .map(|row| decode::<KeyRow>(key::TABLE, row.unwrap().1).unwrap())
+            .max_by_key(|row| row.identity.lease)?;
         let (blocks, grants) = self.write_granted(&address);
-        let replaced_blocks = self.rng.below(2).min(row.slices.len() as u64);
+        let replaced_blocks = self.rng.below(2).min(row.content.slices.len() as u64);
         self.run(Command::SyncFile(SyncFile {
             holder: WRITER,
             address,
-            lease: row.lease,
-            offset: row.length - replaced_blocks * BLOCK_LENGTH,
+            lease: row.identity.lease,
+            offset: row.content.length - replaced_blocks * BLOCK_LENGTH,
             length: BLOCK_LENGTH,
             segments: Vec::new(),
             data: Data::Blocks { blocks, grants, shared: None },

@@ -8,7 +8,7 @@ use crate::core::statistics::invariants::without_statistics;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::deleted::{self, DeletedPartsRow};
 use crate::tables::grant::{self, GrantRow};
-use crate::tables::key::{self, KeyRow, MetaRow, Slice};
+use crate::tables::key::{self, Content, KeyRow, MetaRow, Metadata, Slice};
 use crate::tables::part::{self, PartRow};
 use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
@@ -39,8 +39,17 @@ fn without_births(slices: Vec<Slice>) -> Vec<Slice> {
 }
 
 fn old_key(row: KeyRow) -> KeyRow {
-    let meta = row.meta.and_then(|meta| MetaRow { replication_chosen: 0, ..meta }.unless_empty());
-    KeyRow { slices: without_births(row.slices), has_fallback: false, rewritten: 0, meta, ..row }
+    let meta = row.metadata.meta.and_then(|meta| MetaRow { replication_chosen: 0, ..meta }.unless_empty());
+    KeyRow {
+        content: Content {
+            slices: without_births(row.content.slices),
+            has_fallback: false,
+            rewritten: 0,
+            ..row.content
+        },
+        metadata: Metadata { meta, ..row.metadata },
+        ..row
+    }
 }
 
 fn without_work(table: Table, row_key: &[u8], value: &mut Bytes) -> bool {

@@ -13,7 +13,7 @@ use crate::core::files::attributes::MODIFIED_MS_MAX;
 use crate::core::identity::policy::PER_IDENTITY_MAX;
 use crate::core::site::placement::Wanted;
 use crate::tables::deletion::DeletionRow;
-use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
+use crate::tables::key::{AttributesRow, Content, ExtendedRow, Identity, KeyRow, Metadata, Origin};
 
 /// LIMIT: bytes in a remote with its certificates, in a bucket's rules, and in the description of one file.
 const REMOTE_BYTES_MAX: usize = 64 << 10;
@@ -144,23 +144,28 @@ pub fn wanted(entry: om::MirrorEntry) -> Result<Wanted, Error> {
     let metadata = convert::object_metadata(Some(om::ObjectMeta { lock: None, ..meta }))?;
     let attributes = convert::new_attributes(Some(attributes))?;
     let row = KeyRow {
-        length: entry.length,
-        modified_ms: entry.modified_ms,
-        backdated_from_ms: entry.backdated_from_ms,
-        deletion: entry.deletion.map(|om::Deletion { path, mark, parent_mark, region }| {
-            Box::new(DeletionRow { path, mark, parent_mark, region })
-        }),
-        etag_md5: metadata.etag_md5,
-        etag_parts: metadata.etag_parts,
-        checksum: metadata.checksum,
-        content_type: metadata.content_type,
-        meta: metadata.meta,
-        owner: entry.owner,
-        acl: entry.acl.iter().map(|text| Ok((&text.parse::<Entry>()?).into())).collect::<Result<_, Error>>()?,
-        attributes: attributes.map(|new| AttributesRow { extended, crc_format, ..new.requested }),
-        implicit: entry.is_implicit,
-        mirrored: entry.content,
-        ..KeyRow::default()
+        identity: Identity { implicit: entry.is_implicit, ..Identity::default() },
+        content: Content {
+            length: entry.length,
+            etag_md5: metadata.etag_md5,
+            etag_parts: metadata.etag_parts,
+            checksum: metadata.checksum,
+            ..Content::default()
+        },
+        metadata: Metadata {
+            modified_ms: entry.modified_ms,
+            backdated_from_ms: entry.backdated_from_ms,
+            deletion: entry.deletion.map(|om::Deletion { path, mark, parent_mark, region }| {
+                Box::new(DeletionRow { path, mark, parent_mark, region })
+            }),
+            content_type: metadata.content_type,
+            meta: metadata.meta,
+            owner: entry.owner,
+            acl: entry.acl.iter().map(|text| Ok((&text.parse::<Entry>()?).into())).collect::<Result<_, Error>>()?,
+            attributes: attributes.map(|new| AttributesRow { extended, crc_format, ..new.requested }),
+            ..Metadata::default()
+        },
+        origin: Origin { mirrored: entry.content, ..Origin::default() },
     };
     Ok(Wanted { path: entry.path, base_path: entry.base_path, row: Some(row), is_encrypted })
 }

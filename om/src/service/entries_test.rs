@@ -175,7 +175,7 @@ async fn page_ends_before_it_exceeds_the_block_limit() {
         let mut rows = store.scan_prefix(key::TABLE, &[], std::ops::Bound::Unbounded).unwrap().map(Result::unwrap);
         let (row_key, value) = rows.find(|(row_key, _)| row_key.ends_with(&[name])).unwrap();
         let mut row: key::KeyRow = decode(key::TABLE, value).unwrap();
-        (row.slices, row.length) = (vec![row.slices[0]; count], 100 * count as u64);
+        (row.content.slices, row.content.length) = (vec![row.content.slices[0]; count], 100 * count as u64);
         let mut batch = ozone_kvstore::Batch::new();
         batch.put(key::TABLE, row_key, encode(&row));
         store.write(&batch).unwrap();

@@ -59,7 +59,7 @@ fn check_sent(view: &NamespaceView<'_>, rights: &CallerRights, lookup: &om::Look
     let address = convert::address(lookup.bucket.clone())?;
     let selector = KeySelector { version: convert::version(&lookup.version)?, ..KeySelector::default() };
     let meta = match read::find_key(view, &address, &convert::key(lookup.key.clone())?, selector) {
-        Ok(found) => found.row.meta.unwrap_or_default(),
+        Ok(found) => found.row.metadata.meta.unwrap_or_default(),
         // The lookup itself reports a missing version.
         Err(CoreError::Rejected(_)) => return Ok(()),
         Err(stop) => return Err(stop),

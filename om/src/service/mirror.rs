@@ -35,7 +35,7 @@ impl<L: Log> Attempt<'_, L> {
     /// Places entries, of which none contains another. Returns the numbers of those that lack their data.
     async fn place(&self, mut entries: Vec<(u32, Wanted)>, data: Option<Content>) -> Result<Vec<u32>, Error> {
         if !self.service.shared.log.layout()?.is_some_and(crate::migrate::records_moves) {
-            entries.iter_mut().filter_map(|(_, entry)| entry.row.as_mut()).for_each(|row| row.deletion = None);
+            entries.iter_mut().filter_map(|(_, entry)| entry.row.as_mut()).for_each(|row| row.metadata.deletion = None);
         }
         let &Self { service, id, attempt } = self;
         let has_data = data.is_some();

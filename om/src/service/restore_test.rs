@@ -253,9 +253,9 @@ async fn conditions_are_evaluated_with_each_restored_object() {
         .scan_prefix(key::TABLE, &bucket.id.to_be_bytes(), Bound::Unbounded)
         .unwrap()
         .map(|entry| entry.map(|(name, row)| (name, KeyRow::decode(row).unwrap())).unwrap())
-        .find(|(_, row)| row.meta.is_some())
+        .find(|(_, row)| row.metadata.meta.is_some())
         .unwrap();
-    row.meta.as_mut().unwrap().encryption = Some(om::Encryption { kind: 1, ..Default::default() }.into());
+    row.metadata.meta.as_mut().unwrap().encryption = Some(om::Encryption { kind: 1, ..Default::default() }.into());
     let mut batch = Batch::new();
     batch.put(key::TABLE, name, row.encode_to_vec());
     lake.0.om.shared.log.store().write(&batch).unwrap();

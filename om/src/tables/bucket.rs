@@ -13,7 +13,7 @@ use ozone_common::replication::Replication;
 use ozone_kvstore::{Read, Result, Table};
 
 use super::acl::AclRow;
-use super::key::{AttributesRow, KeyRow, Pair, replication_of};
+use super::key::{AttributesRow, KeyRow, Metadata, Pair, replication_of};
 
 /// The table of buckets.
 pub const TABLE: Table = Table("bucket");
@@ -251,8 +251,11 @@ impl BucketRow {
     /// Returns a row that describes the root directory, which is not stored in the table `key`. Its generation is 0.
     pub fn root(&self) -> KeyRow {
         KeyRow {
-            modified_ms: self.root_modified_ms.unwrap_or(self.created_ms),
-            attributes: self.root_attributes.clone(),
+            metadata: Metadata {
+                modified_ms: self.root_modified_ms.unwrap_or(self.created_ms),
+                attributes: self.root_attributes.clone(),
+                ..Metadata::default()
+            },
             ..KeyRow::default()
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Read, Result, Table};
 
-use super::key::{self, KeyRow};
+use super::key::{self, Identity, KeyRow};
 pub use super::lifecycle::TABLE;
 use super::upload::{self, UploadRow};
 use super::version::{self, VersionRow};
@@ -112,9 +112,9 @@ impl ItemRow {
     /// Returns the day of the row's entry, or 0 if it has none.
     pub fn expiry_day(&self) -> u32 {
         match self {
-            Self::Key(row) => row.expiry_day,
+            Self::Key(row) => row.identity.expiry_day,
             Self::Upload(row) => row.expiry_day,
-            Self::Version(version) => version.row.as_ref().map_or(0, |row| row.expiry_day),
+            Self::Version(version) => version.row.as_ref().map_or(0, |row| row.identity.expiry_day),
         }
     }
 
@@ -130,11 +130,12 @@ impl ItemRow {
     /// Encodes the row with another day.
     pub fn encode_with_day(self, expiry_day: u32) -> Bytes {
         match self {
-            Self::Key(row) => encode(&KeyRow { expiry_day, ..row }),
+            Self::Key(row) => encode(&KeyRow { identity: Identity { expiry_day, ..row.identity }, ..row }),
             Self::Upload(row) => encode(&UploadRow { expiry_day, ..row }),
-            Self::Version(VersionRow { row, removed }) => {
-                encode(&VersionRow { row: row.map(|row| KeyRow { expiry_day, ..row }), removed })
-            }
+            Self::Version(VersionRow { row, removed }) => encode(&VersionRow {
+                row: row.map(|row| KeyRow { identity: Identity { expiry_day, ..row.identity }, ..row }),
+                removed,
+            }),
         }
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Read, Result, Table};
 
-use super::key::KeyRow;
+use super::key::{Content, Identity, KeyRow};
 use super::snapshot::Scope;
 use super::usage::UsageRow;
 use super::{escape, unescape};
@@ -97,10 +97,14 @@ impl PastRow {
             Some(row) if self.replaced_slices != 0 => {
                 let mut shared = row.clone();
                 let slices = shared.remove_last_blocks(self.replaced_slices as usize)?;
-                let length = row.length - shared.length;
-                let generation = row.generation;
-                let replication = row.replication;
-                Ok(Some(KeyRow { generation, length, slices, replication, ..KeyRow::default() }))
+                let length = row.content.length - shared.content.length;
+                let generation = row.identity.generation;
+                let replication = row.content.replication;
+                Ok(Some(KeyRow {
+                    identity: Identity { generation, ..Identity::default() },
+                    content: Content { length, slices, replication, ..Content::default() },
+                    ..KeyRow::default()
+                }))
             }
             _ => Ok(None),
         }
@@ -158,8 +162,11 @@ mod tests {
 
     #[test]
     fn matches_documented_examples_and_sorts_newest_first() {
-        let row =
-            PastRow { row: Some(KeyRow { generation: 5, ..KeyRow::default() }), removed: 9, ..PastRow::default() };
+        let row = PastRow {
+            row: Some(KeyRow { identity: Identity { generation: 5, ..Identity::default() }, ..KeyRow::default() }),
+            removed: 9,
+            ..PastRow::default()
+        };
         crate::tables::test_support::check_example(&row, "past");
         let row = DirectoryRow { name: Bytes::from_static(b"\0\0\0\0\0\0\0\x07a/"), removed: 0 };
         crate::tables::test_support::check_example(&row, "directory");

@@ -113,11 +113,15 @@ pub(crate) fn put_eras(batch: &mut Batch, eras: Vec<Era>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::key::Identity;
     use crate::tables::test_support::check_example;
 
     #[test]
     fn matches_documented_examples() {
-        let row = KeyRow { generation: 5, current_from_ms: 7, current_until_ms: 8, ..KeyRow::default() };
+        let row = KeyRow {
+            identity: Identity { generation: 5, current_from_ms: 7, current_until_ms: 8, ..Identity::default() },
+            ..KeyRow::default()
+        };
         check_example(&PeriodRow { row, ended_by: 9 }, "period");
         check_example(&HistoryRow { complete_from_ms: 6, records: 1, ..HistoryRow::default() }, "period_end");
     }

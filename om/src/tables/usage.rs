@@ -158,7 +158,7 @@ pub struct UsageRow {
 impl UsageRow {
     /// Returns the usage of a single key or directory, excluding the directory's contents.
     pub fn of(row: &KeyRow) -> Self {
-        match row.directory {
+        match row.identity.directory {
             0 => Self {
                 keys: 1,
                 bytes: row.object_length(),

@@ -32,10 +32,12 @@ pub fn get(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Option<(By
     if !row.is_inline() {
         return Ok(None);
     }
-    let bytes = view.get(TABLE, &key(bucket, row.generation))?.filter(|bytes| bytes.len() as u64 == row.length);
+    let bytes = view
+        .get(TABLE, &key(bucket, row.identity.generation))?
+        .filter(|bytes| bytes.len() as u64 == row.content.length);
     let bytes = bytes.ok_or_else(|| corrupt(TABLE, "an inline value is missing or has the wrong length"))?;
     let crc = crc32c(&bytes);
-    if row.inline_crc32c.is_some_and(|stored| stored != crc) {
+    if row.content.inline_crc32c.is_some_and(|stored| stored != crc) {
         return Err(corrupt(TABLE, "an inline value does not match the checksum in its key's row"));
     }
     Ok(Some((bytes, crc)))
@@ -50,6 +52,7 @@ mod tests {
     use ozone_kvstore::{Batch, Store};
 
     use super::*;
+    use crate::tables::key::{Content, Identity};
 
     #[test]
     fn verifies_value_against_its_row_with_optional_checksum() {
@@ -63,7 +66,11 @@ mod tests {
             get(
                 &store,
                 bucket,
-                &KeyRow { generation, length: 5, inline_replicas: 3, inline_crc32c, ..KeyRow::default() },
+                &KeyRow {
+                    identity: Identity { generation, ..Identity::default() },
+                    content: Content { length: 5, inline_replicas: 3, inline_crc32c, ..Content::default() },
+                    ..KeyRow::default()
+                },
             )
         };
         assert_eq!(read(1, Some(crc)).unwrap(), Some(("hello".into(), crc)));

@@ -95,12 +95,12 @@ pub enum VersionId {
 impl VersionId {
     /// Returns the version id of a row.
     pub fn of(row: &KeyRow) -> Self {
-        if let Some(id) = Self::parse(&row.foreign_id) {
+        if let Some(id) = Self::parse(&row.origin.foreign_id) {
             return id;
         }
-        match (row.versioned, row.assigned_id) {
+        match (row.identity.versioned, row.identity.assigned_id) {
             (false, _) => Self::Null,
-            (true, None) => Self::Generation(row.generation),
+            (true, None) => Self::Generation(row.identity.generation),
             (true, Some(id)) => Self::Assigned(id),
         }
     }
@@ -143,7 +143,7 @@ pub fn foreign_key(bucket: BucketId, name: &[u8], id: &str) -> Vec<u8> {
 
 /// Returns the row key in [`FOREIGN`] that a row of [`TABLE`] needs, if any.
 pub fn foreign_key_of(bucket: BucketId, name: &[u8], row: &KeyRow) -> Option<Vec<u8>> {
-    (row.versioned && row.is_copy()).then(|| foreign_key(bucket, name, &row.foreign_id))
+    (row.identity.versioned && row.is_copy()).then(|| foreign_key(bucket, name, &row.origin.foreign_id))
 }
 
 /// Decodes `rows`, and skips the hidden versions.
@@ -160,10 +160,14 @@ pub fn latest(view: &dyn Read, bucket: BucketId, name: &[u8]) -> Result<Option<V
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::key::Identity;
 
     #[test]
     fn matches_documented_example_and_parses_ids() {
-        let row = KeyRow { generation: 5, versioned: true, null_version: 3, ..KeyRow::default() };
+        let row = KeyRow {
+            identity: Identity { generation: 5, versioned: true, null_version: 3, ..Identity::default() },
+            ..KeyRow::default()
+        };
         crate::tables::test_support::check_example(&VersionRow { row: Some(row), removed: 9 }, "version");
         for (id, text) in [(VersionId::Null, "null"), (VersionId::Generation(0xab), "00000000000000ab")] {
             assert_eq!((id.to_string(), VersionId::parse(text)), (text.to_owned(), Some(id)));

@@ -38,15 +38,22 @@ rows! {
         has_default_encryption lacks_key_author;
         text index_cursor statistics_cursor
     }
-    key::KeyRow {
-        generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
-        replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
-        renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
-        spilled_slices has_fallback child_count target_replication foreign_id rewritten is_replica mirrored
-        backdated_from_ms copied_ms hidden_ms has_default_retention access_changed_ms has_imported_original
-        access_changed_epoch restored_from replaced_by_user copied_key_crc32c deletion current_from_ms current_until_ms
-        has_unverified_data
+    key::Identity {
+        generation since directory implicit inode versioned null_version assigned_id current_from_ms current_until_ms
+        lease last_lease renamed_by skip_to expiry_day
+    }
+    key::Content {
+        length slices upload spilled_slices snapshot_slice_bound inline_replicas inline_crc32c replication
+        target_replication has_fallback etag_md5 etag_parts checksum appended last_concat restored_from rewritten
+        replaced_by_user has_unverified_data
+    }
+    key::Metadata {
+        modified_ms backdated_from_ms content_type meta owner acl attributes deletion entries_changed_ms child_count
         properties
+    }
+    key::Origin {
+        foreign_id is_replica mirrored copied_ms copied_key_crc32c hidden_ms has_default_retention has_imported_original
+        access_changed_ms access_changed_epoch
     }
     past::PropertiesRow { quota_bytes quota_names admin_quota_bytes admin_quota_names is_snapshottable }
     deletion::DeletionRow { mark parent_mark; text path region }
@@ -180,6 +187,20 @@ rows! {
     pinned::ShareRow { bytes; text cursor }
     fsck::ProgressRow {
         id recovery started_ms next_container recheck keys blocks containers containers_partly_listed; text last_bucket
+    }
+}
+
+/// Shows the fields of all groups side by side, as they are stored.
+impl ToJson for key::KeyRow {
+    fn to_json(&self) -> Value {
+        let Self { identity, content, metadata, origin } = self;
+        let mut fields = Map::new();
+        for group in [identity.to_json(), content.to_json(), metadata.to_json(), origin.to_json()] {
+            if let Value::Object(group) = group {
+                fields.extend(group);
+            }
+        }
+        fields.into()
     }
 }
 
@@ -364,7 +385,8 @@ mod tests {
     fn secrets_are_redacted() {
         let hidden = || bytes::Bytes::from("s3cr3t");
         let encryption = Some(key::EncryptionRow { wrapped: hidden(), ..Default::default() });
-        let key = key::KeyRow { meta: Some(key::MetaRow { encryption, ..Default::default() }), ..Default::default() };
+        let mut key = key::KeyRow::default();
+        key.metadata.meta = Some(key::MetaRow { encryption, ..Default::default() });
         let secret = secret::SecretRow { secret_key: "s3cr3t".into(), encrypted: hidden(), ..Default::default() };
         let token =
             delegation::TokenRow { password: hidden(), encrypted: hidden(), digest: hidden(), ..Default::default() };

@@ -183,7 +183,8 @@ impl Warehouse<'_> {
 
     /// Returns the directories in the label of `row`. The catalog takes a missing label from the row's data.
     fn labelled_directories(&self, row: &KeyRow) -> Option<BTreeSet<String>> {
-        let content_type = row.meta.iter().flat_map(|meta| &meta.headers).find(|header| header.name == "content-type");
+        let content_type =
+            row.metadata.meta.iter().flat_map(|meta| &meta.headers).find(|header| header.name == "content-type");
         let stored = content_type.and_then(|header| StoredTable::labelled_directories(self.name, &header.value));
         stored.or_else(|| self.new_directories().filter(|_| self.caller.cleans_table))
     }
@@ -211,7 +212,7 @@ impl Warehouse<'_> {
         }
         let directories = match self.labelled_directories(row) {
             Some(directories) => directories,
-            None if row.length == 0 => return Ok(()),
+            None if row.content.length == 0 => return Ok(()),
             None => match value::get(self.view, BucketId(self.bucket.id), row)? {
                 Some((data, _)) if row.encryption().is_none() => {
                     StoredTable::parse(&data).map(|table| table.directories(self.name)).unwrap_or_default()

@@ -335,7 +335,7 @@ impl Tx<'_> {
         if !checks_entries && !checks_source && checked_target.is_none() {
             return Ok(());
         }
-        let usage_of = |row: &KeyRow| usage::get(view, BucketId(bucket.id), DirectoryId(row.directory));
+        let usage_of = |row: &KeyRow| usage::get(view, BucketId(bucket.id), DirectoryId(row.identity.directory));
         let contents = usage_of(top)?;
         if contents.snapshots != 0 && (checks_entries || checks_source) {
             return Err(refusal("its entries need permissions of their own, and it has snapshots"));

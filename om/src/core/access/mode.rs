@@ -33,7 +33,7 @@ pub(crate) struct Inode<'a> {
 
 impl<'a> Inode<'a> {
     pub fn new(owner: &'a str, row: &'a KeyRow) -> Self {
-        let attributes = row.attributes.as_ref();
+        let attributes = row.metadata.attributes.as_ref();
         let is_directory = row.is_directory();
         let acl = attributes.and_then(|row| row.extended.iter().find(|attribute| attribute.name == POSIX_ACL));
         let default_mode = if is_directory { DIRECTORY_MODE } else { FILE_MODE };

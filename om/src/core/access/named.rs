@@ -93,9 +93,11 @@ impl Names {
     }
 
     pub(super) fn add_row(&mut self, row: &KeyRow) {
-        self.add_acl(&row.owner, &row.acl);
-        self.add_s3_acl(row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref()).map(ozone_iam::acl_from_om).as_ref());
-        for (is_group, name) in Inode::new(&row.owner, row).named() {
+        self.add_acl(&row.metadata.owner, &row.metadata.acl);
+        self.add_s3_acl(
+            row.metadata.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref()).map(ozone_iam::acl_from_om).as_ref(),
+        );
+        for (is_group, name) in Inode::new(&row.metadata.owner, row).named() {
             if is_group { &mut self.groups } else { &mut self.users }.insert(name.into_owned());
         }
     }

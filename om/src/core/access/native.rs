@@ -224,7 +224,7 @@ impl ReachedBucket {
     ) -> Result<bool, CoreError> {
         let owner = controls::effective_owner(view, &self.bucket, row)?;
         Ok(self.allows(view, caller, parent_right(right))?
-            && has_permission_in(view, &self.bucket, caller, (owner, &row.acl), right)?)
+            && has_permission_in(view, &self.bucket, caller, (owner, &row.metadata.acl), right)?)
     }
 
     /// Returns whether the caller is an outsider whom the bucket's ACL does not admit for this access.
@@ -273,12 +273,14 @@ impl ReachedBucket {
                 let Some(row) = find_row(view, bucket, key, version.as_ref())? else { return Ok(()) };
                 let right = match right {
                     // Creating an existing directory changes nothing in it, but a marker replaces its metadata.
-                    Right::Create if row.is_subdirectory() && (row.implicit || !required.overwrites()) => return Ok(()),
+                    Right::Create if row.is_subdirectory() && (row.identity.implicit || !required.overwrites()) => {
+                        return Ok(());
+                    }
                     Right::Create => Right::Write,
                     right => right,
                 };
                 let owner = controls::effective_owner(view, bucket, &row)?;
-                match has_permission_in(view, bucket, caller, (owner, &row.acl), right)? {
+                match has_permission_in(view, bucket, caller, (owner, &row.metadata.acl), right)? {
                     true => Ok(()),
                     false => Err(denied(caller, right, &required.target)),
                 }

@@ -127,7 +127,7 @@ impl Permissions<'_> {
     /// Returns whether a grant takes the place of the entry's mode. A grant is a permission on the bucket, so it also
     /// covers the root, except that the owner is bound by the mode that she gave it.
     fn takes_grants(&self, row: &KeyRow) -> bool {
-        let is_root = row.generation == 0;
+        let is_root = row.identity.generation == 0;
         !row.has_mode() || is_root && !self.caller.is(&self.bucket.owner)
     }
 

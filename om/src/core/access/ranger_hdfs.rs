@@ -249,7 +249,7 @@ impl<'a> Permissions<'a> {
         if accesses.is_empty() && !may_reveal {
             return Ok(None);
         }
-        if usage::get(view, BucketId(self.bucket.id), DirectoryId(top.directory))?.snapshots != 0 {
+        if usage::get(view, BucketId(self.bucket.id), DirectoryId(top.identity.directory))?.snapshots != 0 {
             return Ok(Some("Ranger's policies differ within it, and it has snapshots".to_owned()));
         }
         ranger.check_entries((view, &self.bucket), from, |row, rest| check(row, rest, (&accesses, may_reveal)))

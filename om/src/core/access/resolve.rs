@@ -27,7 +27,7 @@ pub(super) struct Resolved<'p> {
 }
 
 fn unnamed(row: KeyRow) -> Arc<Directory> {
-    Arc::new(Directory { id: DirectoryId(row.directory), name: Vec::new(), row })
+    Arc::new(Directory { id: DirectoryId(row.identity.directory), name: Vec::new(), row })
 }
 
 fn components(path: &[u8]) -> Result<Vec<&[u8]>, CoreError> {

@@ -13,7 +13,7 @@ use super::named::Names;
 use crate::core::queries::walk::Walk;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{AttributesRow, KeyRow};
+use crate::tables::key::{AttributesRow, KeyRow, Metadata};
 
 /// LIMIT: samples that stand for the entries with the same permissions.
 const KINDS_MAX: usize = 256;
@@ -52,7 +52,7 @@ impl Samples {
             let next = numbers.len();
             let number = *numbers.entry(permissions_of(&row)).or_insert(next);
             let mut way = above.last().map(|(_, way)| way.clone()).unwrap_or_default();
-            for owner in [None, Some(&row.owner)] {
+            for owner in [None, Some(&row.metadata.owner)] {
                 if !seen.insert((owner.cloned(), number, way.clone())) {
                     continue;
                 }
@@ -78,10 +78,13 @@ impl Samples {
 
 /// Returns a value that is the same for entries with the same permissions, apart from their owners.
 fn permissions_of(row: &KeyRow) -> (bool, Vec<u8>, Option<Vec<u8>>) {
-    let AttributesRow { mode, group, mut extended, .. } = row.attributes.clone().unwrap_or_default();
+    let AttributesRow { mode, group, mut extended, .. } = row.metadata.attributes.clone().unwrap_or_default();
     extended.retain(|attribute| attribute.name == POSIX_ACL);
     let attributes = Some(AttributesRow { mode, group, extended, ..AttributesRow::default() });
-    let native = KeyRow { attributes, acl: row.acl.clone(), ..KeyRow::default() };
-    let s3_acl = row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref());
+    let native = KeyRow {
+        metadata: Metadata { attributes, acl: row.metadata.acl.clone(), ..Metadata::default() },
+        ..KeyRow::default()
+    };
+    let s3_acl = row.metadata.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref());
     (row.is_directory(), native.encode_to_vec(), s3_acl.map(Message::encode_to_vec))
 }

@@ -197,7 +197,8 @@ impl Tx<'_> {
         let root = bucket.root();
         let parent = ancestors.last().map_or(&root, |parent| &parent.row);
         let may_write = Inode::new(owner_of(parent, bucket), parent).allows(&self.caller, false, WRITE);
-        (!may_write && shared.as_bytes().starts_with(&entry_path(ancestors, name))).then(|| parent.owner.clone())
+        (!may_write && shared.as_bytes().starts_with(&entry_path(ancestors, name)))
+            .then(|| parent.metadata.owner.clone())
     }
 }
 

@@ -76,7 +76,7 @@ impl Permissions<'_> {
             if let Some((path, row, is_barred)) = next.take() {
                 let (is_barred, bars_entries) = self.pass(is_barred, &row, || self.is_open_trash(path.as_bytes()));
                 let permissions = barred(is_barred);
-                let id = DirectoryId(row.directory);
+                let id = DirectoryId(row.identity.directory);
                 // Snapshots do not preserve the counters.
                 let contents = if resolved.as_of.is_none() { Some(usage::get(view, bucket, id)?) } else { None };
                 let checks_entries = match access {
@@ -112,7 +112,7 @@ impl Permissions<'_> {
             }
             if row.is_subdirectory() {
                 let candidate = (child_path(), row, permissions.is_barred);
-                let is_in_deleted = || levels.iter().any(|(_, parent, ..)| parent.deletion.is_some());
+                let is_in_deleted = || levels.iter().any(|(_, parent, ..)| parent.metadata.deletion.is_some());
                 next = Some(candidate).filter(|(_, row, _)| !self.may_erase(row) || is_in_deleted());
             }
         }

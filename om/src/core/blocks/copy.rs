@@ -146,7 +146,7 @@ impl Tx<'_> {
         slices.truncate(first + blocks.len());
         slices.drain(..first);
         self.add_copies(&mut slices, storage.replication)?;
-        Ok(OwnedSlices { slices, has_fallback: row.has_fallback })
+        Ok(OwnedSlices { slices, has_fallback: row.content.has_fallback })
     }
 
     /// Turns slices that another row keeps into further owners of their blocks. Each must have its length and birth.

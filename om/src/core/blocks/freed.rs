@@ -71,7 +71,7 @@ impl Tx<'_> {
 
     /// Frees some or all slices of a key's row.
     pub fn free_slices(&mut self, bucket: BucketId, slices: &[Slice], row: &KeyRow) -> Result<(), CoreError> {
-        self.free_committed(bucket, (slices, row.length), row.replication(), row.generation)
+        self.free_committed(bucket, (slices, row.content.length), row.replication(), row.identity.generation)
     }
 
     /// Frees the blocks of a part.

@@ -115,7 +115,8 @@ fn blocks_of(spans: impl Iterator<Item = BlockSpan>) -> BTreeSet<u64> {
 fn committed_blocks(view: &dyn Read) -> BTreeSet<u64> {
     let versions = rows::<VersionRow>(view, version::TABLE).into_iter().map(VersionRow::into_row);
     let past = rows::<PastRow>(view, past::TABLE).into_iter().filter_map(|past| past.owned_data().unwrap());
-    let keys = rows::<KeyRow>(view, key::TABLE).into_iter().chain(versions).chain(past).flat_map(|row| row.slices);
+    let keys =
+        rows::<KeyRow>(view, key::TABLE).into_iter().chain(versions).chain(past).flat_map(|row| row.content.slices);
     let parts = rows::<PartRow>(view, part::TABLE).into_iter().flat_map(|row| row.slices);
     keys.chain(parts).map(|slice| slice.block).collect()
 }
@@ -251,7 +252,7 @@ impl Test {
     fn rewrite(&mut self, address: Address, key: KeyName) -> Option<Op> {
         let row = self.find(&address, &key)?;
         let replication = self.pick(&[Replication::ONE, Replication::THREE])?;
-        let (blocks, grants) = self.write(replication, row.length / LENGTH);
+        let (blocks, grants) = self.write(replication, row.content.length / LENGTH);
         let (holder, generation) = (client(0), row.client_generation());
         self.run(Command::RewriteKey(RewriteKey { holder, address, key, generation, replication, blocks, grants }))
     }
@@ -272,13 +273,13 @@ impl Test {
             }))?;
         }
         let (row, replace_content) = (self.find(&address, &path)?, self.fixture.one_in(6));
-        let replaced = if replace_content { 0 } else { self.fixture.rng.below(2).min(row.slices.len() as u64) };
+        let replaced = if replace_content { 0 } else { self.fixture.rng.below(2).min(row.content.slices.len() as u64) };
         let (blocks, grants) = self.write(row.replication(), 1 + replaced);
         self.run(Command::SyncFile(SyncFile {
             holder: client(0),
             address,
-            lease: row.lease,
-            offset: if replace_content { 0 } else { row.length - replaced * LENGTH },
+            lease: row.identity.lease,
+            offset: if replace_content { 0 } else { row.content.length - replaced * LENGTH },
             length: (1 + replaced) * LENGTH,
             segments: Vec::new(),
             data: Data::Blocks { blocks, grants, shared: None },

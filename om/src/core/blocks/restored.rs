@@ -11,7 +11,7 @@ use super::freed::birth;
 use crate::core::CoreError;
 use crate::core::multipart::index::PartStart;
 use crate::core::transaction::Tx;
-use crate::tables::key::{self, KeyRow, Slice};
+use crate::tables::key::{self, Content, Identity, KeyRow, Slice};
 use crate::tables::part::{self, PartRow};
 use crate::tables::shared::Lineage;
 use crate::tables::upload::UploadId;
@@ -33,23 +33,26 @@ impl Tx<'_> {
             Some(upload) => self.share_parts(bucket, source, upload, &mut end)?,
             None => Bytes::new(),
         };
-        self.add_owner(bucket, source, (&source.slices, source.length), &mut end)?;
+        self.add_owner(bucket, source, (&source.content.slices, source.content.length), &mut end)?;
         // The pins of backups must not take the blocks for as young as their new row.
-        let with_birth = |slice: &Slice| Slice { committed: birth(slice, source.generation), ..*slice };
+        let with_birth = |slice: &Slice| Slice { committed: birth(slice, source.identity.generation), ..*slice };
         Ok(KeyRow {
-            generation,
-            length: source.length,
-            slices: source.slices.iter().map(with_birth).collect(),
-            upload,
-            spilled_slices: source.spilled_slices,
-            inline_replicas: source.inline_replicas,
-            inline_crc32c: source.inline_crc32c,
-            replication: source.replication,
-            target_replication: source.target_replication,
-            has_fallback: source.has_fallback,
-            restored_from: source.etag_generation(),
-            replaced_by_user: source.replaced_by_user,
-            has_unverified_data: source.has_unverified_data,
+            identity: Identity { generation, ..Identity::default() },
+            content: Content {
+                length: source.content.length,
+                slices: source.content.slices.iter().map(with_birth).collect(),
+                upload,
+                spilled_slices: source.content.spilled_slices,
+                inline_replicas: source.content.inline_replicas,
+                inline_crc32c: source.content.inline_crc32c,
+                replication: source.content.replication,
+                target_replication: source.content.target_replication,
+                has_fallback: source.content.has_fallback,
+                restored_from: source.etag_generation(),
+                replaced_by_user: source.content.replaced_by_user,
+                has_unverified_data: source.content.has_unverified_data,
+                ..Content::default()
+            },
             ..KeyRow::default()
         })
     }

@@ -101,15 +101,16 @@ pub(crate) fn effective_owner<'a>(
     bucket: &'a BucketRow,
     row: &'a KeyRow,
 ) -> Result<&'a str, CoreError> {
-    let is_overridden = !row.owner.is_empty() && !needs_own_owner(bucket, row) && enforces_owner(view, bucket)?;
+    let is_overridden =
+        !row.metadata.owner.is_empty() && !needs_own_owner(bucket, row) && enforces_owner(view, bucket)?;
     Ok(if is_overridden { &bucket.owner } else { owner_of(row, bucket) })
 }
 
 impl Tx<'_> {
     /// Gives a new key, version or directory to the bucket's owner if the bucket enforces that.
     pub fn with_enforced_owner(&self, bucket: &BucketRow, mut row: KeyRow) -> Result<KeyRow, CoreError> {
-        if !row.owner.is_empty() && !needs_own_owner(bucket, &row) && enforces_owner(self.view, bucket)? {
-            row.owner.clear();
+        if !row.metadata.owner.is_empty() && !needs_own_owner(bucket, &row) && enforces_owner(self.view, bucket)? {
+            row.metadata.owner.clear();
         }
         Ok(row)
     }

@@ -36,23 +36,23 @@ impl Tx<'_> {
         ancestors: &[Arc<Directory>],
         row: &KeyRow,
     ) -> Result<bool, CoreError> {
-        let directory = DirectoryId(row.directory);
+        let directory = DirectoryId(row.identity.directory);
         let usage = self.read_usage(id, directory)?;
-        if row.attributes.as_ref().is_some_and(|attributes| attributes.has_chosen_default_mode)
+        if row.metadata.attributes.as_ref().is_some_and(|attributes| attributes.has_chosen_default_mode)
             || usage.quota_bytes != 0
             || usage.quota_names != 0
             || (Scope { bucket: id, directory }).is_snapshottable(self.view)?
         {
             return Ok(true);
-        } else if row.implicit && row.attributes.is_none() {
+        } else if row.identity.implicit && row.metadata.attributes.is_none() {
             return Ok(false);
         }
         let Some(bucket) = self.latest_bucket(id)? else { return Ok(false) };
         let new = inherit::for_directory(&bucket, ancestors, None);
         let has_own_mode = row.has_mode() && new.as_ref().is_none_or(|new| new.mode == 0);
-        let own = settings(row.attributes.clone());
+        let own = settings(row.metadata.attributes.clone());
         let has_own_settings = own != settings(new.clone()) && (row.has_mode() || own != settings(None));
-        if row.implicit {
+        if row.identity.implicit {
             // Each change makes a directory explicit. This one has the owner and the ACL that it was created with, and
             // perhaps the mode that the missing parents of a file get.
             let request = inherit::parent_request(&bucket, ancestors, NewEntry::File);
@@ -64,10 +64,10 @@ impl Tx<'_> {
         // A user's own S3 directory has that owner only because she wrote it.
         let has_own_owner =
             owner != effective_owner(self.view, &bucket, parent)? && (has_own_mode || !self.caller.is(owner));
-        let group = row.attributes.as_ref().map_or("", |attributes| &attributes.group);
+        let group = row.metadata.attributes.as_ref().map_or("", |attributes| &attributes.group);
         Ok(has_own_settings
             || has_own_owner
             || !group.is_empty() && group != new.unwrap_or_default().group
-            || row.acl != acl::for_new_directory(self.view, &bucket, ancestors)?)
+            || row.metadata.acl != acl::for_new_directory(self.view, &bucket, ancestors)?)
     }
 }

@@ -13,7 +13,7 @@ use crate::core::lifecycle::test_support::{put_rules, run_due_work};
 use crate::core::queries::list;
 use crate::core::test_support::{CoreFixture, address, bucket, delete, name, put, seeds};
 use crate::core::{find_bucket, invariants};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Identity, KeyRow};
 use crate::tables::{encode, usage};
 
 /// The number of kinds that [`choose`] knows.
@@ -119,8 +119,18 @@ impl Test {
     fn settings(&self, path: &str) -> Option<String> {
         let (view, bucket) = (self.0.view(), find_bucket(&self.0.store, &place()).unwrap());
         let row = find_file_or_directory(&view, &bucket, path.as_bytes(), None).unwrap()?.row;
-        let used = usage::get(&view, BucketId(bucket.id), DirectoryId(row.directory)).unwrap();
-        Some(format!("{:?}", (row.directory, row.owner, row.attributes, row.acl, used.quota_bytes, used.quota_names)))
+        let used = usage::get(&view, BucketId(bucket.id), DirectoryId(row.identity.directory)).unwrap();
+        Some(format!(
+            "{:?}",
+            (
+                row.identity.directory,
+                row.metadata.owner,
+                row.metadata.attributes,
+                row.metadata.acl,
+                used.quota_bytes,
+                used.quota_names
+            )
+        ))
     }
 }
 
@@ -229,7 +239,8 @@ fn a_directory_that_an_earlier_release_has_made_implicit_keeps_its_mode_quota_an
         assert!(test.run(write("hr/f", false)) && test.run(choose(kind, "hr", 0o700)));
         let bucket = find_bucket(&test.0.store, &place()).unwrap();
         let entry = find_file_or_directory(&test.0.view(), &bucket, b"hr", None).unwrap().unwrap();
-        let (mut batch, row) = (Batch::new(), KeyRow { implicit: true, ..entry.row });
+        let (mut batch, row) =
+            (Batch::new(), KeyRow { identity: Identity { implicit: true, ..entry.row.identity }, ..entry.row });
         batch.put(key::TABLE, key::key(BucketId(bucket.id), &entry.location.name), encode(&row));
         test.0.store.write(&batch).unwrap();
         let before = test.settings("hr");

@@ -70,7 +70,7 @@ fn readable_blocks(
     Child { bucket, name, row, .. }: &Child<'_>,
     may_read: ReadFilter<'_>,
 ) -> Result<Vec<(BlockId, u64)>, CoreError> {
-    if row.slices.is_empty() && row.upload.is_empty() {
+    if row.content.slices.is_empty() && row.content.upload.is_empty() {
         return Ok(Vec::new());
     }
     let directory = directory.map_or(&[][..], KeyName::as_bytes);
@@ -89,8 +89,8 @@ fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
     let Child { bucket, mut name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
     let storage = inherited.describe(row);
     name.truncate(name.len() - usize::from(name.ends_with(b"/")));
-    let attributes = row.attributes.take().unwrap_or_default();
-    let owner = std::mem::take(&mut row.owner);
+    let attributes = row.metadata.attributes.take().unwrap_or_default();
+    let owner = std::mem::take(&mut row.metadata.owner);
     om::DirectoryEntry {
         name,
         is_directory: row.is_directory(),
@@ -101,10 +101,10 @@ fn to_entry(child: Child<'_>) -> om::DirectoryEntry {
         owner: if owner.is_empty() { bucket.owner.clone() } else { owner },
         group: attributes.group,
         block_size: attributes.block_size,
-        content: row.generation,
+        content: row.identity.generation,
         generation: row.client_generation(),
-        inode: if row.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
-        lease: row.lease,
+        inode: if row.identity.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
+        lease: row.identity.lease,
         storage,
         child_count,
         has_acl: attributes.extended.iter().any(|attribute| attribute.name == POSIX_ACL),

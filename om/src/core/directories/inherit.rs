@@ -18,7 +18,7 @@ use super::path::Directory;
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
+use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow, Metadata};
 
 /// The owner's write and execute bits, which a missing parent always gets so that the path can be completed.
 const OWNER_WRITE_EXECUTE: u32 = 0o300;
@@ -85,7 +85,9 @@ impl Tx<'_> {
         let writer = || initiator.clone().or_else(caller).unwrap_or_else(|| owner.clone());
         let is_object = bucket.posix_permissions && matches!(NewEntry::of_file(new.as_ref()), NewEntry::Object);
         let attributes = for_file(bucket, ancestors, new);
-        if let Some(KeyRow { owner, attributes: Some(old), .. }) = existing.filter(|row| is_object && row.has_mode()) {
+        if let Some(KeyRow { metadata: Metadata { owner, attributes: Some(old), .. }, .. }) =
+            existing.filter(|row| is_object && row.has_mode())
+        {
             let writer_name = writer();
             let is_own = *owner == writer_name || self.caller.is(owner) && self.caller.is(&writer_name);
             if is_own {
@@ -107,7 +109,7 @@ impl Tx<'_> {
 
 /// Returns the attributes of the innermost of `ancestors`, or of the bucket's root if there is none.
 fn parent_attributes<'a>(bucket: &'a BucketRow, ancestors: &'a [Arc<Directory>]) -> Option<&'a AttributesRow> {
-    ancestors.last().map_or(&bucket.root_attributes, |parent| &parent.row.attributes).as_ref()
+    ancestors.last().map_or(&bucket.root_attributes, |parent| &parent.row.metadata.attributes).as_ref()
 }
 
 /// Returns the attributes to store for a new file.

@@ -124,7 +124,7 @@ fn recorded_at<'r>(path: &[u8], rows: impl Iterator<Item = &'r KeyRow>) -> Optio
     let mut rows = rows.fuse();
     let (mut found, mut start): (Option<Recorded<'r>>, _) = (None, 0);
     for (index, component) in path.split_inclusive(|byte| *byte == b'/').enumerate() {
-        let record = rows.next().and_then(|row| row.deletion.as_deref()).filter(|_| start > root.len());
+        let record = rows.next().and_then(|row| row.metadata.deletion.as_deref()).filter(|_| start > root.len());
         match (&mut found, record) {
             (None, None) => {}
             (None, Some(record)) => {
@@ -153,7 +153,7 @@ pub(crate) fn recorded_of(entry: &Entry) -> Option<Vec<u8>> {
 
 /// Returns the region of the directory `row`, if it has a record and the directories above it in the trash have none.
 pub(crate) fn region_of(row: &KeyRow) -> Option<Vec<u8>> {
-    let record = row.deletion.as_deref()?;
+    let record = row.metadata.deletion.as_deref()?;
     Some(Recorded { path: record.path.to_vec(), records: vec![(0, record)] }.region().to_vec())
 }
 
@@ -225,7 +225,7 @@ fn recorded_parent<'t>(
     to: &'t EntryLocation,
 ) -> Result<Option<Recorded<'t>>, CoreError> {
     let parent = recorded_at(&entry_path(&to.ancestors, b""), to.ancestors.iter().map(|it| &it.row));
-    for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.deletion.is_some()) {
+    for (index, directory) in to.ancestors.iter().enumerate().filter(|(_, it)| it.row.metadata.deletion.is_some()) {
         if parent.as_ref().is_none_or(|parent| parent.records.iter().all(|(at, _)| *at != index)) {
             replace_record(tx, bucket, (&directory.name, &directory.row), None)?;
         }
@@ -287,7 +287,7 @@ fn record_trashes(tx: &mut Tx<'_>, bucket: BucketId, source: &Entry, to: &[u8]) 
     }
     let mut budget = tx.view.limits.tree_paths;
     while let Some((EntryLocation { name, mut ancestors }, row, path)) = pending.pop() {
-        let id = DirectoryId(row.directory);
+        let id = DirectoryId(row.identity.directory);
         let trash = [&path[..], b".Trash/"].concat();
         let page = match TrashPath::parse(&path).is_none() && TrashPath::parse(&trash).is_some() {
             true => children::named(tx.view, (bucket, id), (b"", budget), &[trash.into()])?,
@@ -320,6 +320,7 @@ fn replace_record(
     (name, row): (&[u8], &KeyRow),
     deletion: Option<Box<DeletionRow>>,
 ) -> Result<(), CoreError> {
-    let row = KeyRow { deletion, ..tx.supersede(bucket, name, row)? };
+    let mut row = tx.supersede(bucket, name, row)?;
+    row.metadata.deletion = deletion;
     tx.put_row(bucket, name, &row)
 }

@@ -24,7 +24,7 @@ use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Identity, KeyRow, Metadata};
 use crate::tables::split_u64;
 
 /// An ancestor directory of an entry.
@@ -123,7 +123,7 @@ pub(crate) fn resolve_directories(
     for part in parts.iter().skip(ancestors.len()) {
         let name = child_row_name(innermost(&ancestors), part, true);
         let Some(row) = row_at(view, id, &name, as_of)? else { break };
-        let directory = Arc::new(Directory { id: DirectoryId(row.directory), name, row });
+        let directory = Arc::new(Directory { id: DirectoryId(row.identity.directory), name, row });
         if let Some(cache) = cache {
             cache.put(id, changed, directory.clone());
         }
@@ -187,7 +187,7 @@ pub(crate) fn find_object(
     key: &[u8],
     as_of: AsOf,
 ) -> Result<Option<Entry>, CoreError> {
-    Ok(find(view, bucket, key, as_of)?.filter(|entry| !entry.row.implicit))
+    Ok(find(view, bucket, key, as_of)?.filter(|entry| !entry.row.identity.implicit))
 }
 
 /// Returns the full path of an existing row, or `None` if an ancestor directory was deleted.
@@ -253,14 +253,15 @@ impl Tx<'_> {
             }
             let name = child_row_name(parent, part, true);
             let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
-            let mut row = KeyRow { implicit, ..self.new_directory(bucket, (&ancestors, &name), Some(request))? };
+            let mut row = self.new_directory(bucket, (&ancestors, &name), Some(request))?;
+            row.identity.implicit = implicit;
             if bucket.posix_permissions && trash::is_shared(key.as_bytes()) {
                 trash::protect_new_directory(bucket, key, &ancestors, &mut row);
             }
             let location = EntryLocation { name, ancestors };
             self.create_entry(id, &location, &row)?;
             ancestors = location.ancestors;
-            ancestors.push(Arc::new(Directory { id: DirectoryId(row.directory), name: location.name, row }));
+            ancestors.push(Arc::new(Directory { id: DirectoryId(row.identity.directory), name: location.name, row }));
         }
         let parent = innermost(&ancestors);
         let name = child_row_name(parent, path.last, path.is_directory);
@@ -287,17 +288,23 @@ impl Tx<'_> {
     ) -> Result<KeyRow, CoreError> {
         let owner_on_way = self.owner_on_way(bucket, ancestors, name);
         let row = KeyRow {
-            generation: self.stamp.sequence,
-            modified_ms: self.stamp.now_ms,
-            directory: self.next_directory_id().get(),
-            attributes: inherit::for_directory(bucket, ancestors, attributes.filter(|_| owner_on_way.is_none())),
-            owner: self.owner_for_new_row(bucket),
-            acl: acl::for_new_directory(self.view, bucket, ancestors)?,
+            identity: Identity {
+                generation: self.stamp.sequence,
+                directory: self.next_directory_id().get(),
+                ..Identity::default()
+            },
+            metadata: Metadata {
+                modified_ms: self.stamp.now_ms,
+                attributes: inherit::for_directory(bucket, ancestors, attributes.filter(|_| owner_on_way.is_none())),
+                owner: self.owner_for_new_row(bucket),
+                acl: acl::for_new_directory(self.view, bucket, ancestors)?,
+                ..Metadata::default()
+            },
             ..KeyRow::default()
         };
         let row = self.with_enforced_owner(bucket, row)?;
         Ok(match owner_on_way {
-            Some(owner) => KeyRow { owner, ..row },
+            Some(owner) => KeyRow { metadata: Metadata { owner, ..row.metadata }, ..row },
             None => row,
         })
     }

@@ -90,7 +90,8 @@ fn is_snapshottable(view: &dyn Read, bucket: &BucketRow, row: &KeyRow, as_of: As
     Ok(row.is_directory()
         && as_of.is_none()
         && (bucket.layout() == Layout::FileSystemOptimized || bucket.last_snapshot != 0)
-        && (Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.directory) }).is_snapshottable(view)?)
+        && (Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.identity.directory) })
+            .is_snapshottable(view)?)
 }
 
 fn mark_snapshottable(mut info: om::KeyInfo, is_snapshottable: bool) -> om::KeyInfo {
@@ -142,7 +143,7 @@ pub(crate) fn status(
 /// Completes the status of an entry without a mode in a private bucket, where default modes admit no other users.
 /// Clients derive a new mode from the status, and the result must admit only the users whom their change names.
 fn describe_private(bucket: &BucketRow, row: &KeyRow, info: &mut om::KeyInfo) {
-    if row.generation == 0 {
+    if row.identity.generation == 0 {
         info.attributes.get_or_insert_default().mode = Some(0o700);
     } else if !bucket.acl.is_empty() {
         // The bucket's native ACL lets its users reach the entry, and a stored mode would then count for them.
@@ -228,7 +229,7 @@ pub(super) fn visit_page(
 ) -> Result<bool, CoreError> {
     let (bucket, row, resolved) = resolve_path(view, address, path)?;
     require_fso_layout(&bucket, address)?;
-    let inherited = resolved.inherited(&bucket).with(row.attributes.as_ref());
+    let inherited = resolved.inherited(&bucket).with(row.metadata.attributes.as_ref());
     let as_of = match resolved {
         Resolved::Entry(as_of, _) => as_of,
         Resolved::SnapshotDirectory(parent) => return visit_snapshots(view, &bucket, &parent, (after, limit), visit),
@@ -237,7 +238,7 @@ pub(super) fn visit_page(
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let id = BucketId(bucket.id);
-    let directory = (id, DirectoryId(row.directory));
+    let directory = (id, DirectoryId(row.identity.directory));
     let mut found = match only {
         None => children::page(view, directory, after, page_limit(limit), as_of)?,
         Some(paths) => children::named(view, directory, (after, page_limit(limit)), paths)?,
@@ -286,7 +287,7 @@ fn visit_snapshots(
         if !visit(Child {
             bucket,
             name,
-            modified_ms: row.modified_ms,
+            modified_ms: row.metadata.modified_ms,
             row,
             child_count,
             inherited: PathPolicies::default(),
@@ -308,10 +309,13 @@ pub(crate) fn summary(
     if !matches!(resolved, Resolved::Entry(None, _)) {
         return Err(Error::new(ErrorCode::NotSupported, "content summaries are not supported in snapshots").into());
     }
-    let mut sum =
-        if row.generation == 0 { UsageRow { directories: 1, ..UsageRow::default() } } else { UsageRow::of(&row) };
+    let mut sum = if row.identity.generation == 0 {
+        UsageRow { directories: 1, ..UsageRow::default() }
+    } else {
+        UsageRow::of(&row)
+    };
     let contents = match row.is_directory() {
-        true => usage::get(view, BucketId(bucket.id), DirectoryId(row.directory))?,
+        true => usage::get(view, BucketId(bucket.id), DirectoryId(row.identity.directory))?,
         false => UsageRow::default(),
     };
     sum.add(&contents);

@@ -71,7 +71,7 @@ pub(crate) fn time_and_child_count(
     as_of: AsOf,
 ) -> Result<(u64, Option<u64>), CoreError> {
     if !row.is_directory() {
-        return Ok((row.modified_ms, None));
+        return Ok((row.metadata.modified_ms, None));
     }
     let is_current = match as_of {
         None => true,
@@ -79,10 +79,13 @@ pub(crate) fn time_and_child_count(
     };
     // Above its restored paths, an undo snapshot shows only some of the entries.
     let undo = as_of.map(|snapshot| undo::partial(view, bucket, snapshot)).transpose()?.flatten();
-    let is_whole = undo.is_none_or(|undo| !undo.above_restored.contains(&row.directory));
+    let is_whole = undo.is_none_or(|undo| !undo.above_restored.contains(&row.identity.directory));
     if !is_current {
-        return Ok((row.modified_ms.max(row.entries_changed_ms), row.child_count.filter(|_| is_whole)));
+        return Ok((
+            row.metadata.modified_ms.max(row.metadata.entries_changed_ms),
+            row.metadata.child_count.filter(|_| is_whole),
+        ));
     }
-    let used = usage::get(view, bucket, DirectoryId(row.directory))?;
-    Ok((row.modified_ms.max(used.entries_changed_ms), used.child_count().filter(|_| is_whole)))
+    let used = usage::get(view, bucket, DirectoryId(row.identity.directory))?;
+    Ok((row.metadata.modified_ms.max(used.entries_changed_ms), used.child_count().filter(|_| is_whole)))
 }

@@ -65,7 +65,8 @@ pub(crate) fn is_hidden(
     if is_hidden || !trash.is_shared() || !view.is_filtered() {
         return Ok(is_hidden);
     }
-    for (name, home) in children::page(view, (bucket, DirectoryId(row.directory)), b"", HOMES_MAX, as_of)?.rows {
+    for (name, home) in children::page(view, (bucket, DirectoryId(row.identity.directory)), b"", HOMES_MAX, as_of)?.rows
+    {
         let home: KeyRow = decode(key::TABLE, home)?;
         if home.is_subdirectory() && !view.may_enter(&[path, &name[size_of::<DirectoryId>()..]].concat(), &home) {
             return Ok(true);
@@ -85,7 +86,7 @@ pub(crate) fn keep_snapshots_out(
     if !row.is_subdirectory() || TrashPath::parse(path).is_some() {
         return tx.require_no_snapshots(bucket, row);
     }
-    let id = DirectoryId(row.directory);
+    let id = DirectoryId(row.identity.directory);
     let directory = [path.strip_suffix(b"/").unwrap_or(path), b"/"].concat();
     if !may_contain_trash(&directory) || tx.usage(bucket, id)?.snapshots == 0 {
         return Ok(());
@@ -154,14 +155,14 @@ pub(crate) fn protect_new_directory(
     let is_purged = TrashPath::parse(path.as_bytes())
         .is_some_and(|trash| trash.typed.is_some() && trash.user == Some(PURGED_HOME.as_bytes()));
     if ancestors.is_empty() || is_purged {
-        row.owner.clear();
+        row.metadata.owner.clear();
     }
     let mode = match ancestors.len() {
         0 => bucket.root_attributes.as_ref().and_then(|root| root.mode.checked_sub(1)).map(|mode| mode | 0o1000),
         1 => Some(0o700),
         _ => return,
     };
-    row.attributes = inherit::for_directory(bucket, ancestors, mode.map(NewAttributes::with_mode));
+    row.metadata.attributes = inherit::for_directory(bucket, ancestors, mode.map(NewAttributes::with_mode));
 }
 
 /// Moves a file or directory to the caller's trash and returns its new path.

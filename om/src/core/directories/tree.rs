@@ -32,7 +32,7 @@ use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::deletion::DeletionRow;
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Content, Identity, KeyRow, Metadata};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::UsageRow;
 use crate::tables::{decode, encode, inode};
@@ -137,13 +137,14 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
     let id = BucketId(bucket.id);
-    let directory = DirectoryId(row.directory);
+    let directory = DirectoryId(row.identity.directory);
     if let Some(is_allowed) = update.snapshottable {
         tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
     }
     // An implicit directory would be removed with its last key and lose these properties. The row that snapshots show
     // takes the old ones along.
-    let row = KeyRow { implicit: false, ..tx.supersede(id, &location.name, &row)? };
+    let mut row = tx.supersede(id, &location.name, &row)?;
+    row.identity.implicit = false;
     tx.put_row(id, &location.name, &row)?;
     let usage = tx.usage(id, directory)?;
     usage.quota_bytes = rights.change(usage.quota_bytes, &mut usage.admin_quota_bytes, update.quota_bytes, "bytes")?;
@@ -168,7 +169,7 @@ pub(crate) fn rename_with(
     version::require_unversioned(&bucket, "a rename", "copy the key, and delete the old one")?;
     check_name(&bucket, to.as_bytes())?;
     let existing = find_file_or_directory(tx.view, &bucket, to.as_bytes(), None)?;
-    if *call_id != 0 && existing.as_ref().is_some_and(|entry| entry.row.renamed_by == *call_id) {
+    if *call_id != 0 && existing.as_ref().is_some_and(|entry| entry.row.identity.renamed_by == *call_id) {
         return Ok(empty_response());
     }
     let Some(source) = find_file_or_directory(tx.view, &bucket, from.as_bytes(), None)? else {
@@ -185,7 +186,7 @@ pub(crate) fn rename_with(
             (require_ancestors(tx.view, &bucket, to)?, Some(Path::parse(to.as_bytes())?.last))
         }
     };
-    if is_directory && ancestors.iter().any(|directory| directory.id.get() == source.row.directory) {
+    if is_directory && ancestors.iter().any(|directory| directory.id.get() == source.row.identity.directory) {
         return Err(Error::invalid(format!("directory `{from}` cannot be moved into itself, to `{to}`")).into());
     }
     let target = match part {
@@ -248,7 +249,7 @@ impl Tx<'_> {
         self.touch(id, source.location.ancestors.last())?;
         let mut contents = UsageRow::default();
         if is_directory {
-            contents = *self.usage_under(id, innermost(&to.ancestors), DirectoryId(source.row.directory))?;
+            contents = *self.usage_under(id, innermost(&to.ancestors), DirectoryId(source.row.identity.directory))?;
             // A change of the directory's time may have preserved its row already, with an entry that diffs skip.
             self.record_change(id, &source.location.name)?;
             if !contents.is_empty() {
@@ -256,20 +257,18 @@ impl Tx<'_> {
             }
         }
         self.record_move(id, &source.row, &source.location.name, &to.name)?;
-        let row = KeyRow {
-            since: self.stamp.sequence,
-            renamed_by,
-            deletion,
-            // Under its new name, the key is not the copy of anything.
-            foreign_id: String::new(),
-            ..self.supersede(id, &source.location.name, &source.row)?
-        };
+        let mut row = self.supersede(id, &source.location.name, &source.row)?;
+        row.identity.since = self.stamp.sequence;
+        row.identity.renamed_by = renamed_by;
+        row.metadata.deletion = deletion;
+        // Under its new name, the key is not the copy of anything.
+        row.origin.foreign_id = String::new();
         self.delete_row(id, &source.location.name, &source.row)?;
         self.count_entry(id, &source.location, &source.row, Sign::Subtract)?;
         self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&contents))?;
         self.put_row(id, &to.name, &row)?;
         self.index_entry(id, &to.name, &row)?;
-        self.move_lease(id, row.lease, &to.name)?;
+        self.move_lease(id, row.identity.lease, &to.name)?;
         self.count_entry(id, &to, &row, Sign::Add)?;
         self.update_usage(id, &to.ancestors, |usage| usage.add(&contents))?;
         if migrate::records_moves(self.stamp.layout) {
@@ -290,7 +289,7 @@ fn remove_rename_target(
     existing: &Entry,
     for_directory: bool,
 ) -> Result<(), CoreError> {
-    match (existing.row.directory, for_directory) {
+    match (existing.row.identity.directory, for_directory) {
         (0, false) => {}
         (0, true) => {
             return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
@@ -376,21 +375,33 @@ pub(crate) fn put_directory_marker(
     existing: Option<KeyRow>,
     marker: KeyRow,
 ) -> Result<Op, CoreError> {
-    let KeyRow { directory, owner, acl, attributes, deletion, .. } = match &existing {
+    let KeyRow {
+        identity: Identity { directory, .. },
+        metadata: Metadata { owner, acl, attributes, deletion, .. },
+        ..
+    } = match &existing {
         None => tx.new_directory(bucket, (&location.ancestors, &location.name), None)?,
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);
-    let row = KeyRow { directory, owner, acl, attributes, deletion, ..marker };
+    let row = KeyRow {
+        identity: Identity { directory, ..marker.identity },
+        metadata: Metadata { owner, acl, attributes, deletion, ..marker.metadata },
+        ..marker
+    };
     match &existing {
         None => tx.create_entry(id, location, &row)?,
         Some(before) => {
-            let KeyRow { since, .. } = tx.supersede(id, &location.name, before)?;
-            tx.put_row(id, &location.name, &KeyRow { since, ..row.clone() })?;
+            let KeyRow { identity: Identity { since, .. }, .. } = tx.supersede(id, &location.name, before)?;
+            tx.put_row(id, &location.name, &{
+                let mut changed = row.clone();
+                changed.identity.since = since;
+                changed
+            })?;
         }
     }
-    let replaced = existing.is_some_and(|row| !row.implicit);
-    let KeyRow { generation, modified_ms, .. } = row;
+    let replaced = existing.is_some_and(|row| !row.identity.implicit);
+    let KeyRow { identity: Identity { generation, .. }, metadata: Metadata { modified_ms, .. }, .. } = row;
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced, ..Default::default() }))
 }
 
@@ -400,31 +411,37 @@ pub(crate) fn confirm_directory(
     bucket: &BucketRow,
     path: &KeyName,
     Entry { location, row }: Entry,
-    KeyRow { etag_md5, checksum, .. }: KeyRow,
+    KeyRow { content: Content { etag_md5, checksum, .. }, .. }: KeyRow,
 ) -> Result<Op, CoreError> {
-    if row.implicit {
+    if row.identity.implicit {
         let id = BucketId(bucket.id);
         // The row may have the metadata of a deleted marker.
         let old = tx.supersede(id, &location.name, &row)?;
-        let new = KeyRow { implicit: false, etag_md5, checksum, content_type: 0, meta: None, ..old };
+        let new = KeyRow {
+            identity: Identity { implicit: false, ..old.identity },
+            content: Content { etag_md5, checksum, ..old.content },
+            metadata: Metadata { content_type: 0, meta: None, ..old.metadata },
+            ..old
+        };
         tx.put_row(id, &location.name, &new)?;
         tx.enqueue_directory_event(bucket, EventType::Put, path, &new)?;
     }
-    let KeyRow { generation, modified_ms, implicit, .. } = row;
+    let KeyRow { identity: Identity { generation, implicit, .. }, metadata: Metadata { modified_ms, .. }, .. } = row;
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: !implicit, ..Default::default() }))
 }
 
 /// Deletes an S3 directory marker, and returns whether it is gone. A directory that is not empty keeps its contents and
 /// becomes implicit. With chosen settings it stays as it is, and a lifecycle rule leaves it even if it is empty.
 pub(crate) fn delete_directory_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<bool, CoreError> {
-    let is_empty = tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty();
+    let is_empty = tx.usage(bucket, DirectoryId(entry.row.identity.directory))?.is_empty();
     if (!is_empty || tx.is_expiry) && tx.has_chosen_settings(bucket, &entry.location.ancestors, &entry.row)? {
         return Ok(false);
     } else if is_empty {
         tx.remove_entry(bucket, entry)?;
         tx.handle_empty_ancestors(bucket, &entry.location.ancestors, EmptyDirectoryPolicy::Remove)?;
     } else {
-        let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.location.name, &entry.row)? };
+        let mut row = tx.supersede(bucket, &entry.location.name, &entry.row)?;
+        row.identity.implicit = true;
         tx.put_row(bucket, &entry.location.name, &row)?;
     }
     Ok(true)

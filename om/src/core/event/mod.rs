@@ -24,7 +24,7 @@ use super::transaction::Tx;
 use super::{CoreError, Hint};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::event::{self, EventRow, EventType};
-use crate::tables::key::KeyRow;
+use crate::tables::key::{Content, KeyRow};
 use crate::tables::{encode, usage};
 
 /// The reason why an event will never be delivered.
@@ -45,8 +45,8 @@ fn created(kind: EventType, row: &KeyRow) -> EventRow {
     EventRow {
         event_type: kind as u32,
         length: row.object_length(),
-        etag_md5: row.etag_md5.clone(),
-        etag_parts: row.etag_parts,
+        etag_md5: row.content.etag_md5.clone(),
+        etag_parts: row.content.etag_parts,
         generation: row.client_generation(),
         ..EventRow::default()
     }
@@ -58,7 +58,7 @@ fn removed() -> EventRow {
 
 /// Returns whether `row` is an open file that its writer has created or changed. Its event is due when it is closed.
 fn has_unreported_content(row: &KeyRow) -> bool {
-    row.is_open() && row.client_generation() >= row.lease
+    row.is_open() && row.client_generation() >= row.identity.lease
 }
 
 /// Returns the S3 key of the entry at `path`. In an FSO bucket, the key ends in `/` only if the entry is a directory.
@@ -220,7 +220,7 @@ impl Tx<'_> {
         key: &[u8],
         prefix_length: usize,
     ) -> Result<Option<Vec<(Bytes, KeyRow)>>, CoreError> {
-        let usage = usage::get(self.view, BucketId(bucket.id), DirectoryId(directory.directory))?;
+        let usage = usage::get(self.view, BucketId(bucket.id), DirectoryId(directory.identity.directory))?;
         let count = usage.keys.saturating_add(usage.directories);
         if count > self.view.limits.event_directory_entries {
             return Ok(None);
@@ -235,8 +235,8 @@ impl Tx<'_> {
             if path_bytes > self.view.limits.event_directory_path_bytes {
                 return Ok(None);
             }
-            if !row.implicit {
-                entries.push((relative, KeyRow { slices: Vec::new(), ..row }));
+            if !row.identity.implicit {
+                entries.push((relative, KeyRow { content: Content { slices: Vec::new(), ..row.content }, ..row }));
             }
         }
         Ok(Some(entries))

@@ -19,7 +19,7 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::migrate::records_chosen_modes;
 use crate::tables::acl::AclRow;
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
+use crate::tables::key::{AttributesRow, ExtendedRow, Identity, KeyRow, Metadata};
 
 /// LIMIT: the latest allowed modification time, which is the end of the year 9999. S3 clients cannot parse a later
 /// date, and fail on any listing that contains one.
@@ -60,7 +60,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
     }
     let attributes = (attributes != AttributesRow::default()).then_some(attributes);
     if set.modified_ms.is_some() && entry.row.is_directory() {
-        tx.usage(id, DirectoryId(entry.row.directory))?.entries_changed_ms = 0;
+        tx.usage(id, DirectoryId(entry.row.identity.directory))?.entries_changed_ms = 0;
     }
     if set.path.is_none() {
         if owner.as_ref().is_some_and(|owner| *owner != bucket.owner) {
@@ -80,16 +80,22 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
     let age_start_ms = row.age_start_ms().min(tx.stamp.now_ms);
     let is_backdated = set.modified_ms.is_some_and(|ms| ms < age_start_ms);
     let row = KeyRow {
-        modified_ms: set.modified_ms.unwrap_or(row.modified_ms),
-        backdated_from_ms: if is_backdated { age_start_ms } else { row.backdated_from_ms },
-        owner: match &set.owner {
-            Some(owner) if *owner == bucket.owner => String::new(),
-            Some(owner) => owner.clone(),
-            None => row.owner,
+        identity: Identity {
+            // Make the directory explicit, so that its attributes are not lost with its last key.
+            implicit: false,
+            ..row.identity
         },
-        attributes,
-        // Make the directory explicit, so that its attributes are not lost with its last key.
-        implicit: false,
+        metadata: Metadata {
+            modified_ms: set.modified_ms.unwrap_or(row.metadata.modified_ms),
+            backdated_from_ms: if is_backdated { age_start_ms } else { row.metadata.backdated_from_ms },
+            owner: match &set.owner {
+                Some(owner) if *owner == bucket.owner => String::new(),
+                Some(owner) => owner.clone(),
+                None => row.metadata.owner,
+            },
+            attributes,
+            ..row.metadata
+        },
         ..row
     };
     let row = if set.owner.is_some() { site::access::changed(tx, &bucket, row) } else { row };
@@ -103,8 +109,9 @@ fn check_not_opened(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, set: &SetAttr
     let is_private = tx.settings.acl_enabled && bucket.posix_permissions && !bucket.is_shared() && !row.has_mode();
     let opens = set.path.is_some() && set.expected_mode.is_none() && set.mode.is_some_and(|mode| mode & 0o004 != 0);
     let reads = |entry: &&AclRow| entry.name != bucket.owner && entry.gives(Right::Read);
-    let is_new =
-        |entry: &AclRow| !row.acl.iter().filter(reads).any(|own| (own.kind, &own.name) == (entry.kind, &entry.name));
+    let is_new = |entry: &AclRow| {
+        !row.metadata.acl.iter().filter(reads).any(|own| (own.kind, &own.name) == (entry.kind, &entry.name))
+    };
     if tx.caller.uses_hadoop && is_private && opens && bucket.acl.iter().filter(reads).any(is_new) {
         let text = format!(
             "this mode would let all users of the bucket's native ACL read `{}`; add `o-r` to the change, or use \
@@ -157,11 +164,11 @@ fn check_expected(row: &AttributesRow, set: &SetAttributes) -> Result<(), Error>
 }
 
 fn updated_attributes(entry: &KeyRow, set: &SetAttributes) -> Result<AttributesRow, Error> {
-    let row = entry.attributes.clone().unwrap_or_default();
+    let row = entry.metadata.attributes.clone().unwrap_or_default();
     check_expected(&row, set)?;
     // A file's access time defaults to its modification time, so it must be stored before that is set.
     let is_default_lost = set.modified_ms.is_some() && row.accessed_ms == 0 && !entry.is_directory();
-    let accessed_ms = match set.accessed_ms.or(is_default_lost.then_some(entry.modified_ms)) {
+    let accessed_ms = match set.accessed_ms.or(is_default_lost.then_some(entry.metadata.modified_ms)) {
         None => row.accessed_ms,
         Some(0) => ACCESSED_AT_EPOCH,
         Some(ms) => ms,

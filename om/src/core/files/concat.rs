@@ -18,7 +18,7 @@ use crate::core::queries::contents::all_slices;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::migrate;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::KeyRow;
+use crate::tables::key::{Identity, KeyRow};
 
 /// Arguments of [`Command::ConcatFiles`](crate::core::command::Command::ConcatFiles).
 #[derive(Clone, Debug)]
@@ -42,7 +42,9 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
     let mut slices = Vec::new();
     for source in &sources {
         slices.extend(all_slices(tx.view, id, &source.row)?);
-        if target.row.spilled_slices as usize + target.row.slices.len() + slices.len() > BLOCKS_PER_COMMIT_MAX {
+        if target.row.content.spilled_slices as usize + target.row.content.slices.len() + slices.len()
+            > BLOCKS_PER_COMMIT_MAX
+        {
             return Ok(refusal);
         }
     }
@@ -59,7 +61,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         tx.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)?;
     }
     let appended = AppendedBlocks {
-        slices: OwnedSlices { slices, has_fallback: sources.iter().any(|source| source.row.has_fallback) },
+        slices: OwnedSlices { slices, has_fallback: sources.iter().any(|source| source.row.content.has_fallback) },
         modified_ms: tx.stamp.now_ms,
         checksum: None,
         replaced_blocks: 0,
@@ -67,7 +69,11 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
     };
     let row = tx.append(id, &target.location, &target.row, appended)?;
     // The events are those of a copy, in which a writer closes the target and then deletes the sources.
-    tx.enqueue_closed_event(&bucket, concat.target.as_bytes(), &KeyRow { lease: row.appended, ..row })?;
+    tx.enqueue_closed_event(
+        &bucket,
+        concat.target.as_bytes(),
+        &KeyRow { identity: Identity { lease: row.content.appended, ..row.identity }, ..row },
+    )?;
     for (path, source) in named() {
         tx.enqueue_path_events(&bucket, &source.row, path, None)?;
     }
@@ -94,12 +100,13 @@ fn find_movable(
             !row.is_directory() && !row.is_open() && row.encryption().is_none() && seen.insert(location.name.clone())
         }))
     };
-    let is_new = |target: &Entry| concat.id == 0 || target.row.last_concat != concat.id;
+    let is_new = |target: &Entry| concat.id == 0 || target.row.content.last_concat != concat.id;
     let Some(target) = closed_file(&concat.target)?.filter(is_new) else { return Ok(None) };
     let mut sources = Vec::new();
     for (path, generation) in &concat.sources {
         let is_movable = |Entry { row, .. }: &Entry| {
-            row.client_generation() == *generation && (row.length == 0 || row.replication() == target.row.replication())
+            row.client_generation() == *generation
+                && (row.content.length == 0 || row.replication() == target.row.replication())
         };
         let Some(source) = closed_file(path)?.filter(is_movable) else { return Ok(None) };
         sources.push(source);

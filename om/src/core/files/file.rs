@@ -37,7 +37,7 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Content, Identity, KeyRow, Metadata};
 use crate::tables::meta::UserCounter;
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::{corrupt, decode, encode, value};
@@ -61,11 +61,14 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             if is_opened_by(tx, id, &row, call_id)? {
                 return file_opened_response(tx, &bucket, &path, &location, &row);
             }
-            encryption::check_open(tx, &bucket, &path, row.meta.as_ref(), Destination::ExistingKey)?;
+            encryption::check_open(tx, &bucket, &path, row.metadata.meta.as_ref(), Destination::ExistingKey)?;
             tx.require_expired_lease(id, &path, &row, &holder)?;
-            tx.end_lease(id, row.lease)?;
+            tx.end_lease(id, row.identity.lease)?;
             tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
-            let row = KeyRow { lease: tx.stamp.sequence, last_lease: tx.stamp.sequence, ..row };
+            let row = KeyRow {
+                identity: Identity { lease: tx.stamp.sequence, last_lease: tx.stamp.sequence, ..row.identity },
+                ..row
+            };
             tx.put_lease_change(id, &location.name, &row)?;
             (location, row)
         }
@@ -95,15 +98,24 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 new.requested.accessed_ms = tx.stamp.now_ms;
             }
             let row = KeyRow {
-                generation: tx.stamp.sequence,
-                modified_ms: tx.stamp.now_ms,
-                content_type: metadata.content_type,
-                meta: tx.with_choice(&bucket, metadata.meta, metadata.replication),
-                owner: tx.owner_for_new_row(&bucket),
-                replication: metadata.replication.map_or(bucket.replication, key::replication_number),
-                lease: tx.stamp.sequence,
-                last_lease: tx.stamp.sequence,
-                attributes: inherit::for_file(&bucket, &location.ancestors, metadata.attributes),
+                identity: Identity {
+                    generation: tx.stamp.sequence,
+                    lease: tx.stamp.sequence,
+                    last_lease: tx.stamp.sequence,
+                    ..Identity::default()
+                },
+                content: Content {
+                    replication: metadata.replication.map_or(bucket.replication, key::replication_number),
+                    ..Content::default()
+                },
+                metadata: Metadata {
+                    modified_ms: tx.stamp.now_ms,
+                    content_type: metadata.content_type,
+                    meta: tx.with_choice(&bucket, metadata.meta, metadata.replication),
+                    owner: tx.owner_for_new_row(&bucket),
+                    attributes: inherit::for_file(&bucket, &location.ancestors, metadata.attributes),
+                    ..Metadata::default()
+                },
                 ..KeyRow::default()
             };
             let row = tx.with_enforced_owner(&bucket, row)?;
@@ -114,20 +126,20 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
     let name = Bytes::copy_from_slice(&location.name);
     let user = tx.charge_user(UserCounter::OpenFiles, 1)?;
     // A writer whose new file belongs to the bucket's owner may have no other permission to finish it.
-    let is_given_away = mode != OpenMode::Append && row.owner.is_empty() && !tx.caller.is(&bucket.owner);
+    let is_given_away = mode != OpenMode::Append && row.metadata.owner.is_empty() && !tx.caller.is(&bucket.owner);
     let opener = if bucket.posix_permissions || is_given_away { tx.caller.user.clone() } else { String::new() };
     let opened =
         OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user, opener, stream: None };
     tx.lease_holder(&opened.holder)?.files += 1;
     tx.renew_leases(&opened.holder)?;
-    tx.batch.put(open::TABLE, open::key(id, row.lease), encode(&opened));
+    tx.batch.put(open::TABLE, open::key(id, row.identity.lease), encode(&opened));
     file_opened_response(tx, &bucket, &path, &location, &row)
 }
 
 /// Returns whether the file's current lease was acquired by an earlier attempt of the caller's call `call_id`.
 fn is_opened_by(tx: &Tx<'_>, bucket: BucketId, row: &KeyRow, call_id: u64) -> Result<bool, CoreError> {
     let is_same = |open: OpenRow| open.call == call_id && open.user == tx.direct_user();
-    Ok(call_id != 0 && row.is_open() && open::get(tx.view, bucket, row.lease)?.is_some_and(is_same))
+    Ok(call_id != 0 && row.is_open() && open::get(tx.view, bucket, row.identity.lease)?.is_some_and(is_same))
 }
 
 /// Builds the response that describes an open file to its writer.
@@ -173,7 +185,7 @@ pub(crate) fn find_open_file(
     let row = open::get(view, id, lease)?.ok_or_else(ended)?;
     let deleted = || Error::new(ErrorCode::KeyNotFound, "the file was deleted while it was open for writing");
     let path = cached_path_of(view, bucket, &row.name)?.ok_or_else(deleted)?;
-    let entry = find(view, bucket, &path, None)?.filter(|entry| entry.row.lease == lease).ok_or_else(ended)?;
+    let entry = find(view, bucket, &path, None)?.filter(|entry| entry.row.identity.lease == lease).ok_or_else(ended)?;
     Ok((row, KeyName::new(path)?, entry))
 }
 
@@ -210,7 +222,7 @@ pub(crate) fn encryption_of_lease(
     lease: u64,
 ) -> Result<Option<om::Encryption>, CoreError> {
     let (_, _, entry) = find_open_file(view, &crate::core::find_bucket(view, address)?, lease)?;
-    Ok(entry.row.meta.and_then(|meta| meta.encryption).map(Into::into))
+    Ok(entry.row.metadata.meta.and_then(|meta| meta.encryption).map(Into::into))
 }
 
 /// Returns whether a sync is known to keep the bytes that the file had before its lease.
@@ -222,12 +234,13 @@ fn keeps_earlier_data(
     replaced_blocks: usize,
 ) -> Result<bool, CoreError> {
     if sync.replace_content {
-        return Ok(row.length == 0);
+        return Ok(row.content.length == 0);
     }
     if row.is_inline() {
         return in_place::continues_inline(tx, bucket, row, &sync.data, sync.length);
     }
-    Ok(!tx.caller.direct || row.slices.iter().rev().take(replaced_blocks).all(|slice| slice.committed > row.lease))
+    Ok(!tx.caller.direct
+        || row.content.slices.iter().rev().take(replaced_blocks).all(|slice| slice.committed > row.identity.lease))
 }
 
 /// Adds data to an open file, and closes the file if the request says so.
@@ -239,7 +252,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     check_writer(tx, &open, &sync.address, &path)?;
     require_lease_user(tx, &open, sync.lease)?;
     check_epoch(&open, sync.epoch)?;
-    if sync.concat_id != 0 && sync.concat_id == old_row.last_concat {
+    if sync.concat_id != 0 && sync.concat_id == old_row.content.last_concat {
         return Err(Error::new(ErrorCode::PreconditionFailed, "this concat was already applied").into());
     }
     // Another gateway that saves the data of a lost stream says nothing about the writer.
@@ -262,10 +275,10 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         return Err(Error::invalid("inline data is allowed only when closing a file").into());
     }
     let mut row = old_row.clone();
-    let modified_ms = if sync.sets_time == Some(false) { old_row.modified_ms } else { tx.stamp.now_ms };
+    let modified_ms = if sync.sets_time == Some(false) { old_row.metadata.modified_ms } else { tx.stamp.now_ms };
     if sync.length != 0 || sync.replace_content {
         // To append to an inline file, the writer sends the old data again together with the new data.
-        let replace_content = sync.replace_content || old_row.length == 0 || old_row.is_inline();
+        let replace_content = sync.replace_content || old_row.content.length == 0 || old_row.is_inline();
         let SyncPlan { offset: end, replaced_blocks, segments } =
             encryption::plan_sync(tx, &bucket, &path, &old_row, &sync, replace_content)?;
         if sync.offset != end {
@@ -276,40 +289,40 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
             in_place::check_replace(tx, &bucket, &path, &old_row)?;
         }
         if replace_content {
-            let mut base_row = KeyRow {
-                modified_ms,
-                etag_md5: Bytes::new(),
-                etag_parts: 0,
-                checksum: None,
-                inode: old_row.inode(),
-                last_concat: if sync.replace_content { 0 } else { old_row.last_concat },
-                ..old_row.clone()
-            };
-            let has_attributes = sync.crc_format.is_some() || old_row.attributes.is_some();
-            if old_row.length == 0 && has_attributes {
-                base_row.attributes.get_or_insert_default().crc_format = sync.crc_format;
+            let mut base_row = old_row.clone();
+            base_row.metadata.modified_ms = modified_ms;
+            base_row.content.etag_md5 = Bytes::new();
+            base_row.content.etag_parts = 0;
+            base_row.content.checksum = None;
+            base_row.identity.inode = old_row.inode();
+            base_row.content.last_concat = if sync.replace_content { 0 } else { old_row.content.last_concat };
+            let has_attributes = sync.crc_format.is_some() || old_row.metadata.attributes.is_some();
+            if old_row.content.length == 0 && has_attributes {
+                base_row.metadata.attributes.get_or_insert_default().crc_format = sync.crc_format;
             }
             let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
                 tx.store_data(storage, sync.holder, sync.data, sync.length, born, sync.members)?;
-            tx.retire_entry(id, &location, &KeyRow { lease: 0, ..old_row })?;
+            tx.retire_entry(id, &location, &KeyRow { identity: Identity { lease: 0, ..old_row.identity }, ..old_row })?;
             let generation = tx.stamp.sequence;
             let upload = Bytes::new();
             row = KeyRow {
-                generation,
-                appended: 0,
-                restored_from: 0,
-                since: 0,
-                length: sync.length,
-                slices,
-                inline_replicas: inline_copies,
-                inline_crc32c,
-                upload,
-                snapshot_slice_bound: 0,
-                spilled_slices: 0,
-                has_fallback,
+                identity: Identity { generation, since: 0, ..base_row.identity },
+                content: Content {
+                    appended: 0,
+                    restored_from: 0,
+                    length: sync.length,
+                    slices,
+                    inline_replicas: inline_copies,
+                    inline_crc32c,
+                    upload,
+                    snapshot_slice_bound: 0,
+                    spilled_slices: 0,
+                    has_fallback,
+                    ..base_row.content
+                },
                 ..base_row
             };
-            encryption::set_segments(&mut row.meta, segments);
+            encryption::set_segments(&mut row.metadata.meta, segments);
             tx.put_entry(id, &location, &row)?;
         } else {
             let Data::Blocks { blocks: new, grants, shared } = sync.data else {
@@ -332,15 +345,15 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     }
     if sync.close {
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
-        tx.end_lease(id, row.lease)?;
-        row.lease = 0;
+        tx.end_lease(id, row.identity.lease)?;
+        row.identity.lease = 0;
         if sync.concat_id != 0 {
-            row.last_concat = sync.concat_id;
+            row.content.last_concat = sync.concat_id;
         }
         tx.put_lease_change(id, &location.name, &row)?;
     }
     let generation = row.client_generation();
-    let modified_ms = row.modified_ms;
+    let modified_ms = row.metadata.modified_ms;
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() }))
 }
 
@@ -375,11 +388,12 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
         find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
     if row.is_open() {
         // If the writer's syncs have advanced the time, it is already that of the last data.
-        let is_time_due = open::get(tx.view, id, row.lease)?.is_some_and(|open| row.modified_ms <= open.opened_ms);
+        let is_time_due =
+            open::get(tx.view, id, row.identity.lease)?.is_some_and(|open| row.metadata.modified_ms <= open.opened_ms);
         let row = if is_time_due { tx.with_current_time(id, &location.name, &row)? } else { row };
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
-        tx.end_lease(id, row.lease)?;
-        tx.put_lease_change(id, &location.name, &KeyRow { lease: 0, ..row })?;
+        tx.end_lease(id, row.identity.lease)?;
+        tx.put_lease_change(id, &location.name, &KeyRow { identity: Identity { lease: 0, ..row.identity }, ..row })?;
     }
     Ok(empty_response())
 }
@@ -400,9 +414,13 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], idle_ms: u64) -
             continue;
         }
         tx.end_lease(*bucket, *lease)?;
-        if let Some(file) = key::get(tx.view, *bucket, &row.name)?.filter(|file| file.lease == *lease) {
+        if let Some(file) = key::get(tx.view, *bucket, &row.name)?.filter(|file| file.identity.lease == *lease) {
             let file = close_expired(tx, *bucket, &row, file)?;
-            tx.put_lease_change(*bucket, &row.name, &KeyRow { lease: 0, ..file })?;
+            tx.put_lease_change(
+                *bucket,
+                &row.name,
+                &KeyRow { identity: Identity { lease: 0, ..file.identity }, ..file },
+            )?;
         }
     }
     Ok(empty_response())
@@ -411,7 +429,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], idle_ms: u64) -
 /// Records the event for a file whose lease has expired, unless its directory was deleted. Returns its row, in which
 /// the modification time has advanced if the writer's syncs left that to the close.
 fn close_expired(tx: &mut Tx<'_>, id: BucketId, open: &OpenRow, file: KeyRow) -> Result<KeyRow, CoreError> {
-    let is_time_due = file.client_generation() > file.lease && file.modified_ms <= open.opened_ms;
+    let is_time_due = file.client_generation() > file.identity.lease && file.metadata.modified_ms <= open.opened_ms;
     if let Some(bucket) = bucket::by_id(tx.view, id)?.filter(|bucket| bucket.has_notifications || is_time_due)
         && let Some(path) = path_of(tx.view, &bucket, &open.name)?
     {
@@ -430,7 +448,9 @@ impl Tx<'_> {
     /// Supersedes the row of a file that is being closed with one that has the current time. The caller stores it.
     fn with_current_time(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
         self.record_change(bucket, name)?;
-        Ok(KeyRow { modified_ms: self.stamp.now_ms, ..self.supersede(bucket, name, row)? })
+        let mut changed = self.supersede(bucket, name, row)?;
+        changed.metadata.modified_ms = self.stamp.now_ms;
+        Ok(changed)
     }
 
     /// Writes a row in which only lease fields changed. Snapshots do not record leases, so the old row is not retained.
@@ -472,7 +492,7 @@ impl Tx<'_> {
         if !row.is_open() {
             return Ok(());
         }
-        let OpenRow { holder, .. } = open::get(self.view, bucket, row.lease)?.unwrap_or_default();
+        let OpenRow { holder, .. } = open::get(self.view, bucket, row.identity.lease)?.unwrap_or_default();
         // Hadoop applications match on these phrases.
         let reason = match holder == writer {
             true => format!("{holder} is already the current lease holder"),

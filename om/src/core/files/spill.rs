@@ -28,11 +28,11 @@ const MERGEABLE_MAX: u64 = 64 << 20;
 /// Returns the number of leading slices that no merge can replace and that the row need not keep.
 fn spillable(row: &KeyRow) -> usize {
     let mut length = 0;
-    let mergeable = row.slices.iter().rev().take_while(|slice| {
+    let mergeable = row.content.slices.iter().rev().take_while(|slice| {
         length += slice.sealed_length;
         row.is_open() && length <= MERGEABLE_MAX
     });
-    row.slices.len().saturating_sub(mergeable.count().max(SLICES_PER_PART))
+    row.content.slices.len().saturating_sub(mergeable.count().max(SLICES_PER_PART))
 }
 
 impl Tx<'_> {
@@ -53,8 +53,8 @@ impl Tx<'_> {
         };
         let offset = row.parts_length()?;
         // A part has no generation from which the birth of a slice would follow.
-        for slice in &mut row.slices[..count] {
-            slice.committed = birth(slice, row.generation);
+        for slice in &mut row.content.slices[..count] {
+            slice.committed = birth(slice, row.identity.generation);
         }
         let to_part = |slices: &[Slice]| PartRow {
             length: slices.iter().map(|slice| slice.sealed_length).sum(),
@@ -63,17 +63,22 @@ impl Tx<'_> {
         };
         // The numbers cannot overflow: an upload has 10,000 parts, and the limit on a key's blocks allows 2,048 more.
         let parts: Vec<(u16, PartRow)> =
-            (last_number + 1..).zip(row.slices[..count].chunks(SLICES_PER_PART).map(to_part)).collect();
+            (last_number + 1..).zip(row.content.slices[..count].chunks(SLICES_PER_PART).map(to_part)).collect();
         for (number, part) in &parts {
             self.batch.put(part::TABLE, part::key(bucket, upload, *number).to_vec(), encode(part));
         }
         let start = PartStart { number: last_number + 1, offset, stored_offset: offset };
-        self.index_parts((bucket, upload), row.generation, start, parts.iter().map(|(number, part)| (*number, part)));
-        row.slices.drain(..count);
-        row.upload = Bytes::copy_from_slice(&upload.0);
-        row.spilled_slices += count as u32;
-        if row.snapshot_slice_bound != 0 {
-            row.snapshot_slice_bound = row.snapshot_slice_bound.saturating_sub(count as u32).max(1);
+        self.index_parts(
+            (bucket, upload),
+            row.identity.generation,
+            start,
+            parts.iter().map(|(number, part)| (*number, part)),
+        );
+        row.content.slices.drain(..count);
+        row.content.upload = Bytes::copy_from_slice(&upload.0);
+        row.content.spilled_slices += count as u32;
+        if row.content.snapshot_slice_bound != 0 {
+            row.content.snapshot_slice_bound = row.content.snapshot_slice_bound.saturating_sub(count as u32).max(1);
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::core::directories::tree::{find_file_or_directory, require_fso_layout}
 use crate::core::keys::condition::key_not_found;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::{AttributesRow, KeyRow, MetaRow, replication_of};
+use crate::tables::key::{AttributesRow, Content, KeyRow, MetaRow, Metadata, replication_of};
 
 /// LIMIT: the number of replicas that can be requested, as in HDFS.
 const REPLICAS_MAX: u32 = 512;
@@ -59,7 +59,7 @@ impl PathPolicies {
     /// Returns the policies that an entry inherits.
     pub fn inherited(bucket: &BucketRow, ancestors: &[Arc<Directory>]) -> Self {
         let root = Self::default().with(bucket.root_attributes.as_ref());
-        ancestors.iter().fold(root, |policies, directory| policies.with(directory.row.attributes.as_ref()))
+        ancestors.iter().fold(root, |policies, directory| policies.with(directory.row.metadata.attributes.as_ref()))
     }
 
     /// Overrides the policies with those of an entry.
@@ -85,7 +85,7 @@ impl PathPolicies {
     /// Returns the erasure coding of a file, or of the new files in a directory, that inherits these policies.
     pub fn erasure_coding_of(self, row: &KeyRow) -> Option<Replication> {
         let coding = if row.is_directory() {
-            self.with(row.attributes.as_ref()).erasure_coding
+            self.with(row.metadata.attributes.as_ref()).erasure_coding
         } else {
             Some(row.replication())
         };
@@ -94,14 +94,20 @@ impl PathPolicies {
 
     /// Describes an entry that inherits these policies.
     pub fn describe(self, row: &KeyRow) -> Option<om::Storage> {
-        let own = self.with(row.attributes.as_ref());
+        let own = self.with(row.metadata.attributes.as_ref());
         let text = |replication: Option<Replication>| replication.map(|it| it.to_string()).unwrap_or_default();
         // A rewrite or a conversion may have overridden the request.
         let is_current = |count: &u32| *count != 0 && redundancy_of(*count) == planned(row).redundancy;
         let storage = om::Storage {
             policy: own.storage.into(),
             erasure_coding: text(own.erasure_coding.filter(|_| row.is_directory())),
-            replicas: row.attributes.as_ref().map(|attributes| attributes.replicas).filter(is_current).unwrap_or(0),
+            replicas: row
+                .metadata
+                .attributes
+                .as_ref()
+                .map(|attributes| attributes.replicas)
+                .filter(is_current)
+                .unwrap_or(0),
             target: text(row.target()),
         };
         (storage != om::Storage::default()).then_some(storage)
@@ -122,7 +128,7 @@ fn planned(row: &KeyRow) -> Replication {
 }
 
 fn has_storage_class(row: &KeyRow) -> bool {
-    row.meta.as_ref().and_then(MetaRow::storage_class).is_some()
+    row.metadata.meta.as_ref().and_then(MetaRow::storage_class).is_some()
 }
 
 /// Gives a file that is being created and opened the replication of its policies, unless its writer has chosen one.
@@ -135,8 +141,9 @@ pub(super) fn choose(bucket: &BucketRow, location: &EntryLocation, new: &mut Obj
 
 /// Requests the conversion of a new object that was written with its bucket's replication, if its policies need one.
 pub(crate) fn inherit(bucket: &BucketRow, location: &EntryLocation, row: &mut KeyRow) {
-    let is_chosen = has_storage_class(row) || row.meta.as_ref().is_some_and(|meta| meta.replication_chosen != 0);
-    let policies = PathPolicies::inherited(bucket, &location.ancestors).with(row.attributes.as_ref());
+    let is_chosen =
+        has_storage_class(row) || row.metadata.meta.as_ref().is_some_and(|meta| meta.replication_chosen != 0);
+    let policies = PathPolicies::inherited(bucket, &location.ancestors).with(row.metadata.attributes.as_ref());
     if let Some(target) = policies.replication(bucket).filter(|_| !is_chosen) {
         row.set_target(target);
     }
@@ -153,27 +160,28 @@ pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetSto
     };
     let Entry { location, row: old } =
         find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
-    let mut new = KeyRow { attributes: changed_attributes(&old, *change)?, ..old.clone() };
+    let mut new = old.clone();
+    new.metadata.attributes = changed_attributes(&old, *change)?;
     if !old.is_directory() {
         new.set_target(changed_target(&bucket, &location, &new, *change));
     }
     // While a file waits for erasure coding, nothing shows any more that a conversion has overridden its request.
     if planned(&new).scheme().is_some()
         && planned(&old).scheme().is_none()
-        && let Some(attributes) = &mut new.attributes
+        && let Some(attributes) = &mut new.metadata.attributes
         && redundancy_of(attributes.replicas) != planned(&old).redundancy
     {
         attributes.replicas = 0;
-        new.attributes.take_if(|attributes| *attributes == AttributesRow::default());
+        new.metadata.attributes.take_if(|attributes| *attributes == AttributesRow::default());
     }
     if new.target().is_some() {
-        new.meta.get_or_insert_default().replication_chosen = tx.stamp.sequence;
+        new.metadata.meta.get_or_insert_default().replication_chosen = tx.stamp.sequence;
     }
     if new == old {
         return Ok(empty_response());
     }
     let id = BucketId(bucket.id);
-    let needed = new.due_target().map_or(0, |target| target.stored(old.length));
+    let needed = new.due_target().map_or(0, |target| target.stored(old.content.length));
     let growth = match needed.saturating_sub(old.replicated_bytes()) {
         1.. if tx.holder(id, &location.name, &old, 0)?.is_some() => needed,
         growth => growth,
@@ -183,16 +191,19 @@ pub(crate) fn set(tx: &mut Tx<'_>, SetStorage { address, path, change }: &SetSto
             format!("`{path}` would use {growth} more bytes after replication, but its quotas allow only {left}");
         return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
     }
-    let KeyRow { attributes, meta, target_replication, .. } = new;
+    let KeyRow { content: Content { target_replication, .. }, metadata: Metadata { attributes, meta, .. }, .. } = new;
     // An implicit directory would be removed with its last key and lose its policies.
-    let row =
-        KeyRow { attributes, meta, target_replication, implicit: false, ..tx.supersede(id, &location.name, &old)? };
+    let mut row = tx.supersede(id, &location.name, &old)?;
+    row.metadata.attributes = attributes;
+    row.metadata.meta = meta;
+    row.content.target_replication = target_replication;
+    row.identity.implicit = false;
     tx.put_row(id, &location.name, &row)?;
     Ok(empty_response())
 }
 
 fn changed_attributes(row: &KeyRow, change: StorageChange) -> Result<Option<AttributesRow>, Error> {
-    let mut attributes = row.attributes.clone().unwrap_or_default();
+    let mut attributes = row.metadata.attributes.clone().unwrap_or_default();
     match change {
         StorageChange::Replicas(count) if !(1..=REPLICAS_MAX).contains(&count) => {
             return Err(Error::invalid(format!("the replication factor must be 1 to {REPLICAS_MAX}, not {count}")));
@@ -223,7 +234,7 @@ fn changed_attributes(row: &KeyRow, change: StorageChange) -> Result<Option<Attr
 
 /// Returns the replication that a file must get. `row` already has the changed attributes.
 fn changed_target(bucket: &BucketRow, location: &EntryLocation, row: &KeyRow, change: StorageChange) -> Replication {
-    let policies = PathPolicies::inherited(bucket, &location.ancestors).with(row.attributes.as_ref());
+    let policies = PathPolicies::inherited(bucket, &location.ancestors).with(row.metadata.attributes.as_ref());
     let mut target = planned(row);
     let media = policies.storage.media(replication_of(bucket.replication));
     match change {
@@ -237,7 +248,7 @@ fn changed_target(bucket: &BucketRow, location: &EntryLocation, row: &KeyRow, ch
                 Some(coding) if follow.erasure_coding => target.redundancy = coding.redundancy,
                 None if follow.erasure_coding && target.scheme().is_some() => {
                     // A request for fewer replicas does not return, because a conversion may have overridden it.
-                    let requested = row.attributes.as_ref().map_or(0, |attributes| attributes.replicas);
+                    let requested = row.metadata.attributes.as_ref().map_or(0, |attributes| attributes.replicas);
                     let stored = row.replication();
                     let adds_replicas = stored.scheme().is_none() && requested as usize > stored.replicas();
                     target.redundancy = if adds_replicas { redundancy_of(requested) } else { stored.redundancy };

@@ -68,7 +68,7 @@ pub(crate) fn at_path(
     let bucket = find_bucket(view, address)?;
     let entry = find_file_or_directory(view, &bucket, path.as_bytes(), None)?;
     let Some(entry) = entry.filter(|entry| entry.row.is_open()) else { return Ok(None) };
-    let file = (BucketId(bucket.id), entry.row.lease);
+    let file = (BucketId(bucket.id), entry.row.identity.lease);
     Ok(renewed_ms(view, file)?.map(|_| file))
 }
 

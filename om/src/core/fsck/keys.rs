@@ -14,7 +14,7 @@ use crate::core::queries::list::scan_from;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow, Slice};
+use crate::tables::key::{self, Content, KeyRow, Slice};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::snapshot::{self, Scope};
@@ -95,7 +95,13 @@ impl Scan<'_> {
                 let past: PastRow = decode(past::TABLE, value)?;
                 (past.row.unwrap_or_default(), past.removed)
             }
-            Source::Uploads => (KeyRow { upload: upload::split(row_key)?.2.0.to_vec().into(), ..KeyRow::default() }, 0),
+            Source::Uploads => (
+                KeyRow {
+                    content: Content { upload: upload::split(row_key)?.2.0.to_vec().into(), ..Content::default() },
+                    ..KeyRow::default()
+                },
+                0,
+            ),
         };
         let Some(state) = self.worst_state(id, &mut row)? else { return Ok(None) };
         let Some(bucket_key) = self.view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(None) };
@@ -137,12 +143,12 @@ impl Scan<'_> {
     fn worst_state(&mut self, bucket: BucketId, row: &mut KeyRow) -> Result<Option<BlockState>> {
         let state = self.state;
         let worst_of = |slices: &[Slice]| slices.iter().filter_map(|slice| state(BlockId::new(slice.block)?)).max();
-        let mut worst = worst_of(&row.slices);
-        if !row.upload.is_empty() {
-            let is_unfinished = row.generation == 0;
+        let mut worst = worst_of(&row.content.slices);
+        if !row.content.upload.is_empty() {
+            let is_unfinished = row.identity.generation == 0;
             let parts_length = if is_unfinished { u64::MAX } else { row.parts_length()? };
             let mut length = 0;
-            for entry in rows::<PartRow>(self.view, part::TABLE, &key::key(bucket, &row.upload))? {
+            for entry in rows::<PartRow>(self.view, part::TABLE, &key::key(bucket, &row.content.upload))? {
                 let (_, part) = entry?;
                 self.rows_read += 1;
                 length += part.length;
@@ -153,7 +159,7 @@ impl Scan<'_> {
                 worst = worst.max(worst_of(&part.slices));
             }
             if is_unfinished {
-                row.length = length;
+                row.content.length = length;
             }
         }
         Ok(worst)

@@ -207,7 +207,8 @@ impl Collector<'_> {
                 let bucket = BucketId(split_u64(table, &row_key)?.0);
                 let name = past::split(&row_key)?.0;
                 let lifetime = row.since()..past.removed;
-                let is_shown = !row.slices.is_empty() && holder::find(view, bucket, (&name, row), lifetime)?.is_some();
+                let is_shown =
+                    !row.content.slices.is_empty() && holder::find(view, bucket, (&name, row), lifetime)?.is_some();
                 self.add_key(table, row, is_shown)
             }),
             Content::Parts => {
@@ -231,7 +232,7 @@ impl Collector<'_> {
 
     fn add_key(&mut self, table: Table, row: &KeyRow, is_needed: bool) -> Result<()> {
         self.references.keys += 1;
-        self.add_slices(table, &row.slices, is_needed)
+        self.add_slices(table, &row.content.slices, is_needed)
     }
 
     fn add_spans(&mut self, table: Table, spans: &[BlockSpan]) -> Result<()> {

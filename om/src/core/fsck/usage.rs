@@ -200,7 +200,7 @@ impl UsageErrors {
             if let Some(directory) = row.directory_id() {
                 sum.add(&usage::get(view, id, directory)?);
                 // The scan never arrives at a directory that has no entries.
-                let entries = key::key(id, &row.directory.to_be_bytes());
+                let entries = key::key(id, &row.identity.directory.to_be_bytes());
                 if view.scan_prefix(key::TABLE, &entries, Bound::Unbounded)?.next().transpose()?.is_none() {
                     finish(self, directory, UsageRow::default())?;
                 }

@@ -75,7 +75,7 @@ impl Tx<'_> {
 
 /// Returns the user who owns a key or directory.
 pub(crate) fn owner_of<'a>(row: &'a KeyRow, bucket: &'a BucketRow) -> &'a str {
-    if row.owner.is_empty() { &bucket.owner } else { &row.owner }
+    if row.metadata.owner.is_empty() { &bucket.owner } else { &row.metadata.owner }
 }
 
 /// Returns the row of the key, directory or version that a lookup of `key` would return.
@@ -169,7 +169,7 @@ pub(crate) fn for_new_directory(
     bucket: &BucketRow,
     ancestors: &[Arc<Directory>],
 ) -> Result<Vec<AclRow>, CoreError> {
-    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), true)
+    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.metadata.acl), true)
 }
 
 /// Returns the initial ACL of a new key. It is inherited from the longest prefix that has an ACL, else from the parent
@@ -188,7 +188,7 @@ pub(crate) fn for_new_key(
     if let Some(prefix) = longest_prefix(view, bucket, &path)? {
         return inherited_in(view, bucket, &prefix.acl, false);
     }
-    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.acl), false)
+    inherited_in(view, bucket, ancestors.last().map_or(&bucket.acl, |parent| &parent.row.metadata.acl), false)
 }
 
 /// Returns whether `entry` is an ACCESS entry for the owner, who has all permissions anyway.
@@ -254,7 +254,7 @@ pub(crate) fn get(view: &NamespaceView<'_>, target: &AclTarget) -> Result<om::Ac
         AclTarget::Key(address, key, version) => {
             let bucket = find_bucket(view, address)?;
             let row = find_row(view, &bucket, key, version.as_ref())?.ok_or_else(|| key_not_found(key))?;
-            Ok(acl_info(controls::effective_owner(view, &bucket, &row)?, &row.acl, false))
+            Ok(acl_info(controls::effective_owner(view, &bucket, &row)?, &row.metadata.acl, false))
         }
         AclTarget::Prefix(address, prefix) => {
             let bucket = find_bucket(view, address)?;
@@ -310,13 +310,14 @@ pub(crate) fn change(tx: &mut Tx<'_>, target: &AclTarget, change: &AclChange) ->
             let id = BucketId(bucket.id);
             let entry = tree::find_file_or_directory(tx.view, &bucket, key.as_bytes(), None)?
                 .ok_or_else(|| key_not_found(key))?;
-            let mut entries = entry.row.acl.clone();
+            let mut entries = entry.row.metadata.acl.clone();
             let owner = controls::effective_owner(tx.view, &bucket, &entry.row)?;
             let changed = apply(&mut entries, owner, change)?;
             let reply = acl_info(owner, &entries, changed);
             if changed {
-                let row =
-                    KeyRow { acl: entries, implicit: false, ..tx.supersede(id, &entry.location.name, &entry.row)? };
+                let mut row = tx.supersede(id, &entry.location.name, &entry.row)?;
+                row.metadata.acl = entries;
+                row.identity.implicit = false;
                 tx.put_row(id, &entry.location.name, &site::access::changed(tx, &bucket, row))?;
             }
             reply

@@ -17,7 +17,7 @@ use crate::core::directories::path::path_of;
 use crate::core::{CoreError, Limits};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, Metadata};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{acl, decode, ldap_entry, setting, site, snapshot};
@@ -132,7 +132,9 @@ impl Comparison<'_> {
         for_each_changed(views, key::TABLE, &prefix, |name, value, newer| {
             let row: KeyRow = decode(key::TABLE, value)?;
             let newer: Option<KeyRow> = newer.map(|value| decode(key::TABLE, value)).transpose()?;
-            match newer.filter(|it| (it.generation, it.directory) == (row.generation, row.directory)) {
+            match newer.filter(|it| {
+                (it.identity.generation, it.identity.directory) == (row.identity.generation, row.identity.directory)
+            }) {
                 None => is_revived = true,
                 Some(newer) if key_rules(&row) == key_rules(&newer) => {}
                 Some(_) if named == Limits::DEFAULT.lost_rule_paths => {
@@ -191,7 +193,7 @@ fn for_each_changed(
 
 /// Returns the parts of a key or directory that decide who may use it. A policy's condition can test its tags.
 fn key_rules(row: &KeyRow) -> impl PartialEq + use<> {
-    let KeyRow { owner, acl, attributes, meta, .. } = row.clone();
+    let KeyRow { metadata: Metadata { owner, acl, attributes, meta, .. }, .. } = row.clone();
     let (attributes, meta) = (attributes.unwrap_or_default(), meta.unwrap_or_default());
     let posix_acl = attributes.extended.into_iter().find(|it| it.name == POSIX_ACL);
     (owner, acl, attributes.mode, attributes.group, posix_acl, meta.s3_acl, meta.tags, meta.lock)

@@ -23,7 +23,7 @@ use crate::core::transaction::Tx;
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, KeyRow};
+use crate::tables::key::{self, ChecksumRow, Content, Identity, KeyRow, Metadata};
 use crate::tables::version::{AssignedId, VersionId};
 
 /// The key that a commit changes.
@@ -96,14 +96,17 @@ impl Written {
             members,
         )?;
         Ok(KeyRow {
-            generation: tx.stamp.sequence,
-            modified_ms: tx.stamp.now_ms,
-            length,
-            slices,
-            inline_replicas: inline_copies,
-            inline_crc32c,
-            replication: key::replication_number(replication),
-            has_fallback,
+            identity: Identity { generation: tx.stamp.sequence, ..Identity::default() },
+            content: Content {
+                length,
+                slices,
+                inline_replicas: inline_copies,
+                inline_crc32c,
+                replication: key::replication_number(replication),
+                has_fallback,
+                ..Content::default()
+            },
+            metadata: Metadata { modified_ms: tx.stamp.now_ms, ..Metadata::default() },
             ..KeyRow::default()
         })
     }
@@ -120,7 +123,7 @@ impl Target {
         let Self { bucket, key, conditions } = self;
         let (location, existing) =
             tx.prepare_location(bucket, key, true, NewEntry::of_file(metadata.attributes.as_ref()))?;
-        conditions.check(key, existing.as_ref().filter(|row| !row.implicit))?;
+        conditions.check(key, existing.as_ref().filter(|row| !row.identity.implicit))?;
         let meta = metadata.meta.as_ref();
         object_lock::check_new(tx, bucket, meta)?;
         if written.length != 0 && tx.has_data {
@@ -141,14 +144,20 @@ impl Target {
         let (owner, attributes) =
             tx.ownership_of_object(bucket, &location.ancestors, existing.as_ref(), (owner, None), metadata.attributes)?;
         let row = KeyRow {
-            etag_md5: metadata.etag_md5,
-            etag_parts: metadata.etag_parts,
-            content_type: metadata.content_type,
-            meta: tx.with_choice(bucket, metadata.meta, metadata.replication),
-            checksum: metadata.checksum,
-            attributes,
-            assigned_id,
-            owner,
+            identity: Identity { assigned_id, ..data.identity },
+            content: Content {
+                etag_md5: metadata.etag_md5,
+                etag_parts: metadata.etag_parts,
+                checksum: metadata.checksum,
+                ..data.content
+            },
+            metadata: Metadata {
+                content_type: metadata.content_type,
+                meta: tx.with_choice(bucket, metadata.meta, metadata.replication),
+                attributes,
+                owner,
+                ..data.metadata
+            },
             ..data
         };
         Ok(NewVersion { location, existing, row, event, is_bare_marker })
@@ -161,7 +170,7 @@ impl Target {
     ) -> Result<Op, CoreError> {
         let Self { bucket, key, .. } = self;
         if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
-            if row.length != 0 {
+            if row.content.length != 0 {
                 let message = format!("`{key}` is a directory path and cannot contain data");
                 return Err(Error::new(ErrorCode::NotAFile, message).into());
             }
@@ -172,7 +181,7 @@ impl Target {
             return tree::put_directory_marker(tx, bucket, &location, existing, row);
         }
         let length = row.object_length();
-        let etag = (row.etag_md5.clone(), row.etag_parts);
+        let etag = (row.content.etag_md5.clone(), row.content.etag_parts);
         let committed = tx.put_key(bucket, &location, existing.as_ref(), row)?;
         tx.enqueue_created_event(bucket, event, key, length, &committed, etag)?;
         Ok(Op::KeyCommitted(committed))
@@ -225,9 +234,13 @@ impl Target {
             let reason = "the key must be an inline value, and the data an inline value that begins with it";
             return Err(self.cannot_append(ErrorCode::InvalidArgument, reason));
         }
-        let KeyRow { owner, acl, attributes, content_type, meta, deletion, .. } = old.clone();
+        let KeyRow { metadata: Metadata { owner, acl, attributes, content_type, meta, deletion, .. }, .. } =
+            old.clone();
         let data = written.into_row(tx, &self.bucket, false)?;
-        let mut row = KeyRow { owner, acl, attributes, content_type, meta, deletion, ..data };
+        let mut row = KeyRow {
+            metadata: Metadata { owner, acl, attributes, content_type, meta, deletion, ..data.metadata },
+            ..data
+        };
         row.set_target(old.target().unwrap_or_else(|| row.replication()));
         tx.put_version(&self.bucket, &location, Some(&old), row.clone())?;
         self.report_append(tx, &row)
@@ -235,9 +248,20 @@ impl Target {
 
     fn report_append(&self, tx: &mut Tx<'_>, row: &KeyRow) -> Result<Op, CoreError> {
         let generation = row.client_generation();
-        let committed =
-            om::KeyCommitted { generation, modified_ms: row.modified_ms, replaced: true, ..Default::default() };
-        tx.enqueue_created_event(&self.bucket, EventType::Put, &self.key, row.length, &committed, (Bytes::new(), 0))?;
+        let committed = om::KeyCommitted {
+            generation,
+            modified_ms: row.metadata.modified_ms,
+            replaced: true,
+            ..Default::default()
+        };
+        tx.enqueue_created_event(
+            &self.bucket,
+            EventType::Put,
+            &self.key,
+            row.content.length,
+            &committed,
+            (Bytes::new(), 0),
+        )?;
         Ok(Op::KeyCommitted(committed))
     }
 }

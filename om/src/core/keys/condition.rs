@@ -25,19 +25,19 @@ impl Conditions {
             return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("key `{key}` already exists")));
         }
         if let Some((md5, parts)) = &self.if_match
-            && (*md5 != row.etag_md5 || *parts != row.etag_parts || md5.is_empty())
+            && (*md5 != row.content.etag_md5 || *parts != row.content.etag_parts || md5.is_empty())
         {
             let message = format!("ETag of key `{key}` does not match the If-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
         if let Some((md5, parts)) = &self.if_none_match
-            && *md5 == row.etag_md5
-            && *parts == row.etag_parts
+            && *md5 == row.content.etag_md5
+            && *parts == row.content.etag_parts
         {
             let message = format!("ETag of key `{key}` matches the If-None-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
-        if ![0, row.client_generation(), row.restored_from].contains(&self.if_generation) {
+        if ![0, row.client_generation(), row.content.restored_from].contains(&self.if_generation) {
             let message =
                 format!("key `{key}` has generation {}, expected {}", row.client_generation(), self.if_generation);
             return Err(Error::new(ErrorCode::KeyChanged, message));
@@ -49,11 +49,16 @@ impl Conditions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::key::{Content, Identity};
 
     #[test]
     fn checks_each_condition_against_missing_and_existing_key() {
         let key = KeyName::new("k").unwrap();
-        let row = KeyRow { generation: 5, etag_md5: vec![1; 16].into(), etag_parts: 2, ..KeyRow::default() };
+        let row = KeyRow {
+            identity: Identity { generation: 5, ..Identity::default() },
+            content: Content { etag_md5: vec![1; 16].into(), etag_parts: 2, ..Content::default() },
+            ..KeyRow::default()
+        };
         let md5 = |byte, parts| Some((vec![byte; 16].into(), parts));
         let none = Conditions::default();
         for (conditions, absent, present) in [

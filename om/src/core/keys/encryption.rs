@@ -128,11 +128,11 @@ fn segments(
     if !encryption.segments.is_empty() {
         return Ok(encryption.segments.clone());
     }
-    if row.upload.is_empty() {
+    if row.content.upload.is_empty() {
         return Ok(vec![SegmentRow { length: row.object_length(), salt: encryption.salt.clone() }]);
     }
-    let upload =
-        UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
+    let upload = UploadId::from_slice(&row.content.upload)
+        .ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
     let mut segments = Vec::new();
     for entry in view.scan_prefix(part::TABLE, &part::prefix(bucket, upload), Bound::Unbounded)? {
         let part: PartRow = decode(part::TABLE, entry?.1)?;
@@ -210,7 +210,7 @@ pub(crate) fn plan_sync(
     replaces_content: bool,
 ) -> Result<SyncPlan, CoreError> {
     if sync.length != 0 {
-        check_default(tx.view, bucket, path, row.meta.as_ref(), Destination::ExistingKey)?;
+        check_default(tx.view, bucket, path, row.metadata.meta.as_ref(), Destination::ExistingKey)?;
         if tx.has_data && sync.segments.is_empty() == row.encryption().is_some() {
             let text = format!("the data for `{path}` must be encrypted if and only if the file is encrypted");
             return Err(Error::invalid(text).into());
@@ -220,7 +220,7 @@ pub(crate) fn plan_sync(
         return Ok(SyncPlan { segments: sync.segments.clone(), ..SyncPlan::default() });
     }
     let Some(encryption) = row.encryption() else {
-        let offset = row.length - row.last_blocks_length(sync.replaced_blocks)?;
+        let offset = row.content.length - row.last_blocks_length(sync.replaced_blocks)?;
         return Ok(SyncPlan { offset, replaced_blocks: sync.replaced_blocks, segments: Vec::new() });
     };
     let mut plan = SyncPlan { offset: row.object_length(), ..SyncPlan::default() };
@@ -243,6 +243,7 @@ mod tests {
     use ozone_proto::common::v1::Block;
 
     use super::*;
+    use crate::tables::key::{Content, Metadata};
 
     fn meta(lengths: &[u64]) -> Option<MetaRow> {
         let mut meta = Some(MetaRow { encryption: Some(EncryptionRow::default()), ..MetaRow::default() });
@@ -267,7 +268,11 @@ mod tests {
             let block = |length: &u64| Block { id: 1 << 24, epoch: 1, length: *length, crc32c: 0 };
             let length = segments.iter().copied().map(stored_length).sum();
             let slices = key::slices(&blocks.iter().map(block).collect::<Vec<_>>(), length);
-            let row = KeyRow { length, slices, meta: meta(segments), ..KeyRow::default() };
+            let row = KeyRow {
+                content: Content { length, slices, ..Content::default() },
+                metadata: Metadata { meta: meta(segments), ..Metadata::default() },
+                ..KeyRow::default()
+            };
             assert_eq!(last_block_lengths(&row, 9).unwrap(), expected, "{segments:?} in {blocks:?}");
             assert_eq!(last_block_lengths(&row, 1).unwrap().last(), expected.last());
         }

@@ -23,10 +23,10 @@ pub(crate) fn continues_inline(
     data: &Data,
     length: u64,
 ) -> Result<bool, CoreError> {
-    let Some((prefix, _)) = value::get(tx.view, BucketId(bucket.id), old)? else { return Ok(old.length == 0) };
+    let Some((prefix, _)) = value::get(tx.view, BucketId(bucket.id), old)? else { return Ok(old.content.length == 0) };
     Ok(match data {
         Data::Inline(bytes) if old.encryption().is_none() => bytes.starts_with(&prefix),
-        _ => length >= old.length && (!tx.caller.direct || is_owned(tx, bucket, old)?),
+        _ => length >= old.content.length && (!tx.caller.direct || is_owned(tx, bucket, old)?),
     })
 }
 
@@ -44,8 +44,8 @@ pub(crate) fn is_owned(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow) -> Result<
 /// As in any filesystem, such a caller may. But tags and S3 grants were given to the old bytes, by a user with the
 /// permission to do so, and an overwrite would lose them.
 pub(crate) fn may_replace(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow) -> Result<bool, CoreError> {
-    let has_labels = row.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty() || meta.s3_acl.is_some());
-    let is_from_this_lease = row.is_open() && row.generation >= row.lease;
+    let has_labels = row.metadata.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty() || meta.s3_acl.is_some());
+    let is_from_this_lease = row.is_open() && row.identity.generation >= row.identity.lease;
     Ok(!has_labels || is_from_this_lease || !tx.settings.enforces_acls(&tx.caller) || is_owned(tx, bucket, row)?)
 }
 

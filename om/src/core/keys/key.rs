@@ -73,8 +73,9 @@ impl Tx<'_> {
             replaced_blocks,
             segments,
         } = appended;
-        let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
-        let kept_blocks = old_row.spilled_slices as usize + old_row.slices.len().saturating_sub(replaced_blocks);
+        let kept_length = old_row.content.length - old_row.last_blocks_length(replaced_blocks)?;
+        let kept_blocks =
+            old_row.content.spilled_slices as usize + old_row.content.slices.len().saturating_sub(replaced_blocks);
         if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX || kept_blocks + slices.len() > BLOCKS_PER_COMMIT_MAX
         {
             let message = format!(
@@ -82,20 +83,18 @@ impl Tx<'_> {
             );
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
-        let old_checksum = old_row.checksum.as_ref().filter(|old| !old.composite);
-        let checksums = [(old_row.length, old_checksum), (length, checksum)];
-        let mut row = KeyRow {
-            appended: self.stamp.sequence,
-            restored_from: 0,
-            modified_ms,
-            etag_md5: Bytes::new(),
-            etag_parts: 0,
-            has_fallback: old_row.has_fallback || has_fallback,
-            checksum: checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter())),
-            ..self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?
-        };
+        let old_checksum = old_row.content.checksum.as_ref().filter(|old| !old.composite);
+        let checksums = [(old_row.content.length, old_checksum), (length, checksum)];
+        let mut row = self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?;
+        row.content.appended = self.stamp.sequence;
+        row.content.restored_from = 0;
+        row.metadata.modified_ms = modified_ms;
+        row.content.etag_md5 = Bytes::new();
+        row.content.etag_parts = 0;
+        row.content.has_fallback = old_row.content.has_fallback || has_fallback;
+        row.content.checksum = checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter()));
         row.append(slices);
-        encryption::set_segments(&mut row.meta, segments);
+        encryption::set_segments(&mut row.metadata.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
         self.count_entry(bucket, location, old_row, Sign::Subtract)?;

@@ -19,8 +19,8 @@ use crate::tables::{encode, past};
 
 /// Returns a copy of `row` with `change` applied.
 fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -> Result<KeyRow, CoreError> {
-    let meta = row.meta.clone().unwrap_or_default();
-    let mut has_default_retention = row.has_default_retention;
+    let meta = row.metadata.meta.clone().unwrap_or_default();
+    let mut has_default_retention = row.origin.has_default_retention;
     if let MetaChange::Lock(LockChange { retention: Some((mode, until_ms)), .. }) = *change {
         let own = meta.lock.unwrap_or_default();
         // The source does not know the default retention of its copy, so it can only extend that.
@@ -37,7 +37,9 @@ fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChang
         MetaChange::S3Acl(acl) => MetaRow { s3_acl: Some(acl.clone()), ..meta },
         MetaChange::Lock(change) => MetaRow { lock: Some(object_lock::change(tx, bucket, meta.lock, change)?), ..meta },
     };
-    let row = KeyRow { meta: meta.unless_empty(), has_default_retention, ..row.clone() };
+    let mut row = row.clone();
+    row.metadata.meta = meta.unless_empty();
+    row.origin.has_default_retention = has_default_retention;
     Ok(if matches!(change, MetaChange::S3Acl(_)) { access::changed(tx, bucket, row) } else { row })
 }
 
@@ -72,7 +74,7 @@ pub(in crate::core) fn update(
             let changed = change(tx, &row)?;
             let row = tx.change_noncurrent(id, key.as_bytes(), &row, changed)?;
             let version_row = VersionRow { row: Some(row.clone()), removed };
-            tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.generation), encode(&version_row));
+            tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.identity.generation), encode(&version_row));
             Ok(row)
         }
     }
@@ -85,8 +87,8 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     let row = update(tx, &bucket, key, version.as_ref(), &conditions, |tx, row| updated_row(tx, &bucket, row, change))?;
     Ok(Op::KeyCommitted(om::KeyCommitted {
-        generation: row.generation,
-        modified_ms: row.modified_ms,
+        generation: row.identity.generation,
+        modified_ms: row.metadata.modified_ms,
         replaced: true,
         version: version::id_string(&bucket, &row),
     }))

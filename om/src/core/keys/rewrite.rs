@@ -32,7 +32,7 @@ use crate::core::work::encryption::{check_wanted, wanted};
 use crate::core::work::queue::find_copy;
 use crate::core::work::task::{Object, Task};
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, SegmentRow};
+use crate::tables::key::{self, Content, EncryptionRow, Identity, KeyRow, MetaRow, SegmentRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::version::{self as versions, VersionId, VersionRow};
@@ -61,22 +61,20 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
     if tx.caller.direct && tx.settings.enforces_acls(&tx.caller) {
         in_place::check_replace(tx, &bucket, &name, old)?;
         // The copy also keeps the ETag, the time and the version ID. A concat must rewrite its inline files.
-        let may_be_concat = old.is_inline() && !old.versioned;
+        let may_be_concat = old.is_inline() && !old.identity.versioned;
         if !may_be_concat && !in_place::is_owned(tx, &bucket, old)? {
             return Err(rejected(ErrorCode::PermissionDenied, "only its owner, the bucket's owner or an admin may"));
         }
     }
-    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.length)?;
-    let row = KeyRow {
-        replication: key::replication_number(replication),
-        meta: tx.with_choice(&bucket, old.meta.clone(), Some(replication)),
-        target_replication: if replication == old.replication() { old.target_replication } else { 0 },
-        has_fallback,
-        replaced_by_user: tx.stamp.sequence,
-        has_unverified_data: old.has_unverified_data
-            || tx.caller.direct && !tx.caller.admin && crate::migrate::records_periods(tx.stamp.layout),
-        ..with_blocks(tx, id, old, &blocks)?
-    };
+    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.content.length)?;
+    let mut row = with_blocks(tx, id, old, &blocks)?;
+    row.content.replication = key::replication_number(replication);
+    row.metadata.meta = tx.with_choice(&bucket, old.metadata.meta.clone(), Some(replication));
+    row.content.target_replication = if replication == old.replication() { old.content.target_replication } else { 0 };
+    row.content.has_fallback = has_fallback;
+    row.content.replaced_by_user = tx.stamp.sequence;
+    row.content.has_unverified_data = old.content.has_unverified_data
+        || tx.caller.direct && !tx.caller.admin && crate::migrate::records_periods(tx.stamp.layout);
     let response = response(&bucket, &row);
     replace_current(tx, id, &entry, row)?;
     Ok(response)
@@ -105,7 +103,7 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
     }
     let length = match &encryption {
         Some(encryption) => encryption.segments.iter().map(|segment| stored_length(segment.length)).sum(),
-        None => old.length,
+        None => old.content.length,
     };
     if claim(tx, holder, replication, &grants, &blocks, length)? {
         return Err(rejected(ErrorCode::InvalidBlock, "a large block was written as replicas instead of shards"));
@@ -124,11 +122,16 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
         }
         with_blocks(tx, id, old, &blocks)?
     } else if encrypts {
-        KeyRow { length: stored_length(old.length), slices: Vec::new(), inline_replicas: 0, ..old.clone() }
+        let mut changed = old.clone();
+        changed.content.length = stored_length(old.content.length);
+        changed.content.slices = Vec::new();
+        changed.content.inline_replicas = 0;
+        changed
     } else {
         old.clone()
     };
-    let row = KeyRow { has_fallback: false, ..task.label(row, tx.stamp.sequence) };
+    let mut row = task.label(row, tx.stamp.sequence);
+    row.content.has_fallback = false;
     let response = response(&bucket, &row);
     tx.ledger(&bucket)?.complete(view, &object, &task)?;
     if object.removed == 0 {
@@ -159,16 +162,17 @@ pub(crate) fn restore(tx: &mut Tx<'_>, rewrite: RewriteKey, id: Option<&VersionI
         return Err(rejected(ErrorCode::KeyChanged, "it is open, or was changed while its data was copied"));
     }
     let id = BucketId(bucket.id);
-    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.length)?;
+    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.content.length)?;
     if combined_crc32c(all_blocks(view, id, &old)?.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
         return Err(rejected(ErrorCode::ChecksumMismatch, "the other site's copy has another checksum"));
     }
-    let row = KeyRow { has_fallback, ..with_blocks(tx, id, &old, &blocks)? };
+    let mut row = with_blocks(tx, id, &old, &blocks)?;
+    row.content.has_fallback = has_fallback;
     if let Some(entry) = current.filter(|_| removed == u64::MAX) {
         return replace_current(tx, id, &entry, row);
     }
     retire_noncurrent(tx, id, name.as_bytes(), (&old, removed), &row)?;
-    let key = past::key(id, name.as_bytes(), row.generation);
+    let key = past::key(id, name.as_bytes(), row.identity.generation);
     tx.batch.put(versions::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
     Ok(())
 }
@@ -193,7 +197,8 @@ pub(in crate::core) fn relabel(tx: &mut Tx<'_>, id: BucketId, object: &Object, t
     let name = object.name()?;
     let sequence = tx.stamp.sequence;
     let row = if object.removed == 0 { tx.supersede(id, &name, &object.row)? } else { object.row.clone() };
-    let row = KeyRow { has_fallback: false, ..task.label(row, sequence) };
+    let mut row = task.label(row, sequence);
+    row.content.has_fallback = false;
     if object.removed == 0 {
         return tx.put_row(id, &name, &row);
     }
@@ -204,7 +209,7 @@ pub(in crate::core) fn relabel(tx: &mut Tx<'_>, id: BucketId, object: &Object, t
 fn response(bucket: &BucketRow, row: &KeyRow) -> Op {
     let generation = row.client_generation();
     let version = version::id_string(bucket, row);
-    Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.modified_ms, replaced: true, version })
+    Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.metadata.modified_ms, replaced: true, version })
 }
 
 fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
@@ -216,7 +221,15 @@ fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) 
     tx.retire_data(bucket, &old.location.name, &old.row, 0)?;
     tx.count_entry(bucket, &old.location, &old.row, Sign::Subtract)?;
     // The old row owns the old data, so earlier snapshots do not need the new blocks.
-    tx.put_entry(bucket, &old.location, &KeyRow { since, rewritten: since, ..row })
+    tx.put_entry(
+        bucket,
+        &old.location,
+        &KeyRow {
+            identity: Identity { since, ..row.identity },
+            content: Content { rewritten: since, ..row.content },
+            ..row
+        },
+    )
 }
 
 fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {
@@ -237,16 +250,27 @@ fn encrypted(
     mut encryption: EncryptionRow,
 ) -> Result<KeyRow, CoreError> {
     let segments = std::mem::take(&mut encryption.segments);
-    let has_length = segments.iter().map(|segment| segment.length).sum::<u64>() == old.length;
+    let has_length = segments.iter().map(|segment| segment.length).sum::<u64>() == old.content.length;
     if !has_length || segments.len() > 1 && !old.is_multipart() {
         return Err(Error::invalid("the encrypted segments do not match the object").into());
     }
     let length = segments.iter().map(|segment| stored_length(segment.length)).sum::<u64>();
     // The salts of a multipart object are in its parts.
     let salt = segments.first().filter(|_| !old.is_multipart()).map(|only| only.salt.clone()).unwrap_or_default();
-    let encryption = Some(EncryptionRow { salt, overhead: length - old.length, is_added: true, ..encryption });
-    let meta = Some(MetaRow { encryption, ..old.meta.clone().unwrap_or_default() });
-    with_data(tx, bucket, &KeyRow { length, meta, ..old.clone() }, blocks, Some(&segments))
+    let encryption = Some(EncryptionRow { salt, overhead: length - old.content.length, is_added: true, ..encryption });
+    let meta = Some(MetaRow { encryption, ..old.metadata.meta.clone().unwrap_or_default() });
+    with_data(
+        tx,
+        bucket,
+        &{
+            let mut changed = old.clone();
+            changed.content.length = length;
+            changed.metadata.meta = meta;
+            changed
+        },
+        blocks,
+        Some(&segments),
+    )
 }
 
 /// Like [`with_blocks`]. With `segments`, each part that is not empty has become the next of them.
@@ -260,18 +284,17 @@ fn with_data(
     // After an append, a key is no longer a multipart object and does not need its parts.
     let (mut slices, upload) = match old.is_multipart() {
         true => (Vec::new(), copy_parts(tx, bucket, old, blocks, segments)?),
-        false => (key::slices(blocks, old.length), Bytes::new()),
+        false => (key::slices(blocks, old.content.length), Bytes::new()),
     };
     tx.mark_committed(&mut slices);
-    Ok(KeyRow {
-        slices,
-        upload,
-        inline_replicas: 0,
-        inline_crc32c: None,
-        snapshot_slice_bound: 0,
-        spilled_slices: 0,
-        ..old.clone()
-    })
+    let mut changed = old.clone();
+    changed.content.slices = slices;
+    changed.content.upload = upload;
+    changed.content.inline_replicas = 0;
+    changed.content.inline_crc32c = None;
+    changed.content.snapshot_slice_bound = 0;
+    changed.content.spilled_slices = 0;
+    Ok(changed)
 }
 
 /// Stores the parts of a multipart object again with new blocks, and returns the upload ID of the new rows. The old
@@ -283,8 +306,8 @@ fn copy_parts(
     mut blocks: &[Block],
     mut segments: Option<&[SegmentRow]>,
 ) -> Result<Bytes, CoreError> {
-    let from =
-        UploadId::from_slice(&old.upload).ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
+    let from = UploadId::from_slice(&old.content.upload)
+        .ok_or_else(|| corrupt(key::TABLE, "upload id is not 16 bytes long"))?;
     let to = from.moved_by(tx.stamp.sequence);
     let view = tx.view;
     let mut copied = Vec::new();
@@ -317,7 +340,7 @@ fn copy_parts(
     }
     tx.index_parts(
         (bucket, to),
-        old.generation,
+        old.identity.generation,
         PartStart::default(),
         copied.iter().map(|(number, row)| (*number, row)),
     );

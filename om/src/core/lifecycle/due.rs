@@ -74,7 +74,7 @@ impl<'a> Evaluator<'a> {
             }
             _ => return Ok(found),
         };
-        let rank = row.meta.as_ref().and_then(MetaRow::storage_class).map_or(0, transition_rank);
+        let rank = row.metadata.meta.as_ref().and_then(MetaRow::storage_class).map_or(0, transition_rank);
         for rule in rules.iter().filter(|rule| covers(rule, &path, row)) {
             for transition in if newer.is_some() { &rule.noncurrent_transitions } else { &rule.transitions } {
                 if transition_rank(&transition.storage_class) > rank
@@ -120,7 +120,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn key_due_ms(&mut self, name: &[u8], row: &KeyRow) -> Result<Option<u64>, CoreError> {
-        if row.implicit || row.is_open() {
+        if row.identity.implicit || row.is_open() {
             return Ok(None);
         }
         let rules = self.rules;
@@ -140,13 +140,13 @@ impl<'a> Evaluator<'a> {
         let Some(row) = &version.row else { return Ok(None) };
         let applies = |rule: &&Rule| (rule.noncurrent_days != 0 || version.is_marker()) && covers(rule, &name, row);
         let rules: Vec<&Rule> = self.rules.iter().filter(applies).collect();
-        let lock = row.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
+        let lock = row.metadata.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
         if rules.is_empty() || lock.legal_hold == Some(true) {
             return Ok(None);
         }
         let keep = rules.iter().map(|rule| rule.noncurrent_keep as usize).max().unwrap_or(0).min(NEWER_MAX);
         let Some((noncurrent_ms, newer)) = self.noncurrent_age(row_key, row, keep)? else {
-            if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? {
+            if !version.is_marker() || has_older_version(self.view, id, &name, row.identity.generation)? {
                 return Ok(None);
             }
             return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.age_start_ms())).min());
@@ -168,7 +168,7 @@ impl<'a> Evaluator<'a> {
         let noncurrent = |newer: usize| newer.saturating_sub(usize::from(current.is_none())) as u32;
         if row.is_hidden() {
             let newer = rows.take(keep + 1).collect::<Result<Vec<_>, _>>()?;
-            return Ok(Some((row.hidden_ms, noncurrent(newer.len()))));
+            return Ok(Some((row.origin.hidden_ms, noncurrent(newer.len()))));
         }
         // Hidden versions do not count for the others, which must expire as they do in the source.
         let newer = version::visible(rows).take(keep + 1).collect::<Result<Vec<_>, _>>()?;
@@ -197,7 +197,7 @@ pub(crate) fn due_transition(
 
 /// Returns whether a rule's filter matches a version of the key at `path`.
 pub(super) fn covers(rule: &Rule, path: &[u8], row: &KeyRow) -> bool {
-    let tags = row.meta.as_ref().map_or(&[][..], |meta| &meta.tags);
+    let tags = row.metadata.meta.as_ref().map_or(&[][..], |meta| &meta.tags);
     rule.covers(path, row.object_length(), |name| tags.iter().find(|tag| tag.name == name).map(|tag| &*tag.value))
 }
 

@@ -86,7 +86,7 @@ impl Tx<'_> {
         }
         if needs_scan {
             let tomorrow = self.tomorrow();
-            request(&mut self.batch, id, DirectoryId(source.row.directory), self.stamp.sequence, tomorrow);
+            request(&mut self.batch, id, DirectoryId(source.row.identity.directory), self.stamp.sequence, tomorrow);
             self.hints.push(Hint::Lifecycle(id));
         }
         Ok(())
@@ -192,7 +192,7 @@ impl<'a> Scanner<'a> {
         if let ItemRow::Key(row) = &row
             && row.is_directory()
         {
-            step.subdirectories.push(DirectoryId(row.directory));
+            step.subdirectories.push(DirectoryId(row.identity.directory));
             self.changes_left = self.changes_left.saturating_sub(1);
         }
         let Some(due_day) = self.evaluator.due_day(&item, &row)? else { return Ok(()) };

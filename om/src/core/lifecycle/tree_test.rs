@@ -122,7 +122,8 @@ impl Test {
         let mut walk = Walk::from(&view, &bucket, Bound::Unbounded, None).unwrap();
         while let Some((path, row)) = walk.next().unwrap() {
             let expires = |rule: &Rule| {
-                rule.larger_than.is_none_or(|than| row.length > than) && has_passed(row.modified_ms, rule.expire_days)
+                rule.larger_than.is_none_or(|than| row.content.length > than)
+                    && has_passed(row.metadata.modified_ms, rule.expire_days)
             };
             let is_due = !row.is_open() && matching(path.clone()).any(expires);
             objects.extend((!row.is_directory()).then(|| ((path, row.inode().to_string()), is_due)));

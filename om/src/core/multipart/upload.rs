@@ -25,7 +25,7 @@ use crate::core::versions::{assigned_id, object_lock, version};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, KeyRow};
+use crate::tables::key::{self, ChecksumRow, Content, Identity, KeyRow, Metadata};
 use crate::tables::part::{self, PartRow, RunKey};
 use crate::tables::upload::{self, UploadId, UploadRow};
 use crate::tables::version::{VersionId, VersionRow};
@@ -138,8 +138,8 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         let row = find_completed(tx.view, &bucket_row, complete.key.as_bytes(), complete.upload)?;
         let row = row.filter(|row| lists_parts_of(&complete, row)).ok_or_else(|| upload_not_found(complete.upload))?;
         return Ok(Op::KeyCommitted(om::KeyCommitted {
-            generation: row.generation,
-            modified_ms: row.modified_ms,
+            generation: row.identity.generation,
+            modified_ms: row.metadata.modified_ms,
             replaced: false,
             version: version::id_string(&bucket_row, &row),
         }));
@@ -164,10 +164,15 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let owner = if owned_by_bucket_owner { String::new() } else { initiator.clone() };
     let (owner, attributes) =
         tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, Some(initiator)), None)?;
-    let row = KeyRow { assigned_id: is_available.then_some(id), checksum: key_checksum, attributes, owner, ..data };
+    let row = KeyRow {
+        identity: Identity { assigned_id: is_available.then_some(id), ..data.identity },
+        content: Content { checksum: key_checksum, ..data.content },
+        metadata: Metadata { attributes, owner, ..data.metadata },
+        ..data
+    };
     let row = tx.as_replica(&bucket_row, &complete.key, complete.conditions.replica.as_deref(), row)?;
     let length = row.object_length();
-    let etag = (row.etag_md5.clone(), row.etag_parts);
+    let etag = (row.content.etag_md5.clone(), row.content.etag_parts);
     let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
     tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
     Ok(Op::KeyCommitted(committed))
@@ -206,16 +211,22 @@ pub(in crate::core) fn assemble(
         encryption.overhead = parts().map(|part| part.overhead).sum();
     }
     Ok(KeyRow {
-        generation: tx.stamp.sequence,
-        modified_ms: tx.stamp.now_ms,
-        length: parts().fold(0, |sum, part| sum.saturating_add(part.length)),
-        etag_md5: checksum::etag(parts().map(|part| &part.md5)).unwrap_or_default(),
-        etag_parts: used.len() as u32,
-        content_type: upload.content_type,
-        meta,
-        upload: Bytes::copy_from_slice(&id.0),
-        replication: key::replication_number(replication),
-        has_fallback: parts().any(|part| part.has_fallback),
+        identity: Identity { generation: tx.stamp.sequence, ..Identity::default() },
+        content: Content {
+            length: parts().fold(0, |sum, part| sum.saturating_add(part.length)),
+            etag_md5: checksum::etag(parts().map(|part| &part.md5)).unwrap_or_default(),
+            etag_parts: used.len() as u32,
+            upload: Bytes::copy_from_slice(&id.0),
+            replication: key::replication_number(replication),
+            has_fallback: parts().any(|part| part.has_fallback),
+            ..Content::default()
+        },
+        metadata: Metadata {
+            modified_ms: tx.stamp.now_ms,
+            content_type: upload.content_type,
+            meta,
+            ..Metadata::default()
+        },
         ..KeyRow::default()
     })
 }
@@ -223,7 +234,8 @@ pub(in crate::core) fn assemble(
 /// Returns whether a completion lists the parts that `row` consists of. An append clears the ETag that would tell.
 fn lists_parts_of(complete: &CompleteUpload, row: &KeyRow) -> bool {
     let etag = checksum::etag(complete.parts.iter().map(|part| &part.md5)).unwrap_or_default();
-    row.etag_parts == 0 || (complete.parts.len() == row.etag_parts as usize && etag == row.etag_md5)
+    row.content.etag_parts == 0
+        || (complete.parts.len() == row.content.etag_parts as usize && etag == row.content.etag_md5)
 }
 
 /// Returns the row of the version that completing `upload` created, if it still exists.
@@ -235,11 +247,14 @@ fn find_completed(
 ) -> Result<Option<KeyRow>, CoreError> {
     // A rewrite moves the parts to an ID that is newer than the key, and keeps the version ID.
     let is_moved = |row: &KeyRow| {
-        let sequence = row.upload.first_chunk().map_or(0, |sequence| u64::from_be_bytes(*sequence));
-        row.is_multipart() && sequence > row.generation && row.upload == upload.moved_by(sequence).0.as_slice()
+        let sequence = row.content.upload.first_chunk().map_or(0, |sequence| u64::from_be_bytes(*sequence));
+        row.is_multipart()
+            && sequence > row.identity.generation
+            && row.content.upload == upload.moved_by(sequence).0.as_slice()
     };
-    let is_its_version =
-        |row: &KeyRow| row.upload == upload.0.as_slice() || row.assigned_id == Some(upload.into()) || is_moved(row);
+    let is_its_version = |row: &KeyRow| {
+        row.content.upload == upload.0.as_slice() || row.identity.assigned_id == Some(upload.into()) || is_moved(row)
+    };
     let current = find_object(view, bucket, name, None)?.map(|entry| entry.row).filter(is_its_version);
     if current.is_some() || bucket.versioning() == Versioning::Off {
         return Ok(current);

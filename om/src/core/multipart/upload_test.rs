@@ -85,6 +85,6 @@ fn ten_thousand_parts_become_one_key() {
     fixture.apply(0);
     let id = BucketId(find_bucket(&fixture.store, &bucket_address).unwrap().id);
     let row = key::get(&fixture.store, id, b"key").unwrap().unwrap();
-    assert_eq!((row.etag_parts, row.length), (10_000, 10_000 * PART_LENGTH_MIN));
+    assert_eq!((row.content.etag_parts, row.content.length), (10_000, 10_000 * PART_LENGTH_MIN));
     assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
 }

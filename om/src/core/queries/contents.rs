@@ -55,7 +55,7 @@ pub(super) fn read(
     if !request.want_data && !lists_parts {
         return Ok(Some(contents));
     }
-    let overhead = row.length - row.object_length();
+    let overhead = row.content.length - row.object_length();
     let listed = match request.only_range {
         // A stored byte is up to `overhead` bytes after its plaintext.
         true if request.is_stored_range => contents.range.start.saturating_sub(overhead)..contents.range.end,
@@ -126,7 +126,7 @@ pub(crate) fn slices_in(view: &dyn Read, bucket: BucketId, row: &KeyRow, range: 
         found.extend(part.slices.iter().map(|slice| whole(slice, part.length, UNKNOWN_BIRTH)));
     }
     if ends_parts(&parts, parts_length) {
-        found.extend(row.slices.iter().map(|slice| whole(slice, row.length, row.generation)));
+        found.extend(row.content.slices.iter().map(|slice| whole(slice, row.content.length, row.identity.generation)));
     }
     Ok(found)
 }

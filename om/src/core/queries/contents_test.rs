@@ -17,6 +17,7 @@ use crate::core::command::{Command, Layout, OpenMode, Versioning};
 use crate::core::find_bucket;
 use crate::core::metered_bucket::MeteredBucket;
 use crate::core::test_support::{name, seeds};
+use crate::tables::key::Content;
 use crate::tables::{LAYOUT, encode, key, part};
 
 /// A key's blocks in order, and the numbers and lengths of its parts.
@@ -155,7 +156,7 @@ fn sync_and_merge(test: &mut MeteredBucket, model: &mut Model) {
         let (mut length, mut replaced) = (1 + test.fixture.random_below(8 << 20) as u64, 0);
         let wanted = if test.fixture.one_in(8) { test.fixture.random_below(40) } else { 0 };
         let found = test.read(|view, address| read::find_key(view, address, &name(b"k"), Default::default())).unwrap();
-        while replaced < wanted.min(found.row.slices.len())
+        while replaced < wanted.min(found.row.content.slices.len())
             && let Some(last) = model.blocks.pop_if(|last| length + last.length <= 64 << 20)
         {
             (length, replaced) = (length + last.length, replaced + 1);
@@ -233,7 +234,10 @@ fn limit_on_blocks_includes_those_in_part_rows() {
     rows.put(
         key::TABLE,
         key::key(id, b"k"),
-        encode(&key::KeyRow { spilled_slices: BLOCKS_PER_COMMIT_MAX as u32 - 1, ..row }),
+        encode(&key::KeyRow {
+            content: Content { spilled_slices: BLOCKS_PER_COMMIT_MAX as u32 - 1, ..row.content },
+            ..row
+        }),
     );
     test.fixture.store.write(&rows).unwrap();
     test.append("k", 1);

@@ -210,7 +210,7 @@ pub(crate) fn keys(
             continue;
         }
         let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
-        if common.is_none() && row.implicit {
+        if common.is_none() && row.identity.implicit {
             continue;
         }
         if common.as_ref() == Some(&name)

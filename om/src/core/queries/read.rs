@@ -241,7 +241,7 @@ pub(crate) fn find_key(
     match found.map(VersionRow::into_row) {
         None if content != 0 => Err(changed()),
         None => Err(key_not_found(name).into()),
-        Some(row) if content != 0 && content != row.generation => Err(changed()),
+        Some(row) if content != 0 && content != row.identity.generation => Err(changed()),
         Some(row) => Ok(FoundKey { bucket, row, is_marker, in_snapshot }),
     }
 }
@@ -278,7 +278,7 @@ pub(crate) fn describe_range(
     let Some(Contents { range, parts, blocks, segments }) = contents::read(view, id, row, request, parts_max)? else {
         return Ok(None);
     };
-    let part_count = if request.only_range && row.is_multipart() { row.etag_parts } else { 0 };
+    let part_count = if request.only_range && row.is_multipart() { row.content.etag_parts } else { 0 };
     let info = key_info(name.to_shared(), row, bucket, true);
     let mut info = om::KeyInfo { delete_marker: *is_marker, parts, part_count, ..info };
     if *in_snapshot {
@@ -287,7 +287,7 @@ pub(crate) fn describe_range(
     } else {
         info.set_copy_status(copy_status(view, bucket, name.as_bytes(), row)?);
         info.is_copy = replica::is_imported(name, row);
-        info.has_default_retention = row.has_default_retention;
+        info.has_default_retention = row.origin.has_default_retention;
     }
     let (inline, inline_crc32c) = if request.want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
     let settings_revision = bucket.settings_revision;
@@ -332,13 +332,13 @@ pub(crate) fn stat_keys(
 /// Converts a key to its wire form, without its parts. `full` includes the metadata that listings omit, such as user
 /// metadata and tags.
 pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool) -> om::KeyInfo {
-    let owner = if row.owner.is_empty() { &bucket.owner } else { &row.owner };
+    let owner = if row.metadata.owner.is_empty() { &bucket.owner } else { &row.metadata.owner };
     om::KeyInfo {
         key: name,
         length: row.object_length(),
         generation: row.client_generation(),
-        created_ms: row.modified_ms,
-        modified_ms: row.modified_ms,
+        created_ms: row.metadata.modified_ms,
+        modified_ms: row.metadata.modified_ms,
         meta: Some(row.object_meta(full)),
         replication: row.replication().to_string(),
         parts: Vec::new(),
@@ -355,26 +355,26 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         version: version::id_string(bucket, row),
         delete_marker: false,
         attributes: row.attributes(full),
-        lease: row.lease,
-        last_lease: if full { row.last_lease } else { 0 },
-        content: row.generation,
-        restored_from: row.restored_from,
-        inode: if row.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
+        lease: row.identity.lease,
+        last_lease: if full { row.identity.last_lease } else { 0 },
+        content: row.identity.generation,
+        restored_from: row.content.restored_from,
+        inode: if row.identity.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
     }
 }
 
 /// Converts a key to its wire form with only the fields of an S3 listing. The other fields would add considerably to
 /// the cost of a page, for both the OM and the gateway.
 pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -> om::KeyInfo {
-    row.content_type = 0;
+    row.metadata.content_type = 0;
     om::KeyInfo {
         key: name,
         length: row.object_length(),
         generation: row.client_generation(),
-        restored_from: row.restored_from,
-        modified_ms: row.modified_ms,
+        restored_from: row.content.restored_from,
+        modified_ms: row.metadata.modified_ms,
         meta: Some(row.object_meta(false)),
-        owner: if row.owner.is_empty() { bucket.owner.clone() } else { row.owner },
+        owner: if row.metadata.owner.is_empty() { bucket.owner.clone() } else { row.metadata.owner },
         ..om::KeyInfo::default()
     }
 }

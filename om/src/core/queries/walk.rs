@@ -76,7 +76,7 @@ impl<'a> Walk<'a> {
                 return Ok(walk);
             }
             let Some(row) = row_at(view, id, &child_row_name(directory, name, false), as_of)? else { return Ok(walk) };
-            directory = DirectoryId(row.directory);
+            directory = DirectoryId(row.identity.directory);
             offset += name.len();
             let passage = view.passage(&path[..offset], &row);
             if passage != Passage::Open {

@@ -25,7 +25,7 @@ use crate::core::versions::object_lock;
 use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::deletion::DeletionRow;
 use crate::tables::event::EventType;
-use crate::tables::key::{self, KeyRow, MetaRow};
+use crate::tables::key::{self, Content, Identity, KeyRow, MetaRow, Metadata};
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::{self as table, Pass, Position, Tally};
 use crate::tables::{encode, version};
@@ -190,7 +190,7 @@ impl<'a, 't> Applier<'a, 't> {
             Kind::Hide { source, before } => self.hide(source, before.as_ref()).map(|()| None),
             Kind::Time { source, before } => {
                 let entry = self.own_directory(source, before.as_ref())?;
-                if before.as_ref().is_some_and(|before| before.modified_ms != entry.row.modified_ms) {
+                if before.as_ref().is_some_and(|before| before.metadata.modified_ms != entry.row.metadata.modified_ms) {
                     return Err(changed());
                 }
                 directory::restore_time(self.tx, &self.checks, &entry, source)
@@ -205,7 +205,7 @@ impl<'a, 't> Applier<'a, 't> {
         if !self.restore.has_directories() {
             check_name(&self.bucket, path)?;
             let marker = if self.restore.is_versioned() { version::latest(view, id, path)? } else { None };
-            if marker.map(|marker| marker.into_row().generation) > self.restore.before {
+            if marker.map(|marker| marker.into_row().identity.generation) > self.restore.before {
                 return Err(changed());
             }
             return Ok(EntryLocation { name: path.to_vec(), ancestors: Vec::new() });
@@ -232,19 +232,23 @@ impl<'a, 't> Applier<'a, 't> {
         };
         for (part, source) in missing.iter().zip(&parent.missing_rows[first..]) {
             let location = EntryLocation { name: child_row_name(innermost(&ancestors), part, true), ancestors };
-            let row = KeyRow { implicit: source.implicit, ..self.new_directory(source) };
+            let mut row = self.new_directory(source);
+            row.identity.implicit = source.identity.implicit;
             self.tx.create_entry(id, &location, &row)?;
             ancestors = location.ancestors;
-            ancestors.push(Arc::new(Directory { id: DirectoryId(row.directory), name: location.name, row }));
+            ancestors.push(Arc::new(Directory { id: DirectoryId(row.identity.directory), name: location.name, row }));
         }
         Ok(EntryLocation { name: child_row_name(innermost(&ancestors), parts.last, parts.is_directory), ancestors })
     }
 
     fn new_directory(&mut self, source: &KeyRow) -> KeyRow {
         let data = KeyRow {
-            generation: self.tx.stamp.sequence,
-            directory: self.tx.next_directory_id().get(),
-            restored_from: source.etag_generation(),
+            identity: Identity {
+                generation: self.tx.stamp.sequence,
+                directory: self.tx.next_directory_id().get(),
+                ..Identity::default()
+            },
+            content: Content { restored_from: source.etag_generation(), ..Content::default() },
             ..KeyRow::default()
         };
         self.restore.restored(Base::New { row: &data, now_ms: self.tx.stamp.now_ms }, source)
@@ -255,7 +259,9 @@ impl<'a, 't> Applier<'a, 't> {
         match self.current()? {
             // A client's new file, or an earlier path of the restore, has brought the same directory back.
             Some(entry) if is_directory && entry.row.is_directory() => {
-                if self.restore.changes_row(&KeyRow { implicit: false, ..entry.row.clone() }, &source.row) {
+                let mut explicit = entry.row.clone();
+                explicit.identity.implicit = false;
+                if self.restore.changes_row(&explicit, &source.row) {
                     return Err(changed());
                 }
                 return self.update_entry(entry, &source.row, None).map(|(_, refused_part)| refused_part);
@@ -267,9 +273,10 @@ impl<'a, 't> Applier<'a, 't> {
         if !is_directory {
             return self.put_file(source, &location, None).map(|()| None);
         }
-        let row = KeyRow { deletion: self.record_copy(source, &location)?, ..self.new_directory(&source.row) };
+        let mut row = self.new_directory(&source.row);
+        row.metadata.deletion = self.record_copy(source, &location)?;
         self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
-        if !source.row.implicit {
+        if !source.row.identity.implicit {
             self.tx.enqueue_directory_event(&self.bucket, EventType::Put, &self.key()?, &row)?;
         }
         Ok(directory::restore_properties(self.tx, &self.checks, &row, (&source.row, None))?.1)
@@ -288,16 +295,20 @@ impl<'a, 't> Applier<'a, 't> {
         let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
         let now_ms = self.tx.stamp.now_ms;
         let meta = object_lock::with_default(&self.bucket, None, now_ms);
-        let data = KeyRow { meta, ..self.tx.share_data(restore.bucket_id(), &stored)? };
+        let mut data = self.tx.share_data(restore.bucket_id(), &stored)?;
+        data.metadata.meta = meta;
         self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
         // Only `source` is limited to what the user may set.
-        let MetaRow { tags, s3_acl, lock, .. } = source.row.meta.clone().unwrap_or_default();
-        let (acl, attributes) = (source.row.acl.clone(), source.row.attributes.clone());
-        let stored = KeyRow { acl, attributes, ..restore.with_owner(self.change.index, stored) };
+        let MetaRow { tags, s3_acl, lock, .. } = source.row.metadata.meta.clone().unwrap_or_default();
+        let (acl, attributes) = (source.row.metadata.acl.clone(), source.row.metadata.attributes.clone());
+        let mut stored = restore.with_owner(self.change.index, stored);
+        stored.metadata.acl = acl;
+        stored.metadata.attributes = attributes;
         let stored = with_meta(stored, |meta| MetaRow { tags, s3_acl, lock, ..meta });
         let row = restore.restored(Base::New { row: &data, now_ms }, &stored);
-        let row = KeyRow { deletion: self.record_copy(source, location)?, ..row };
-        let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
+        let row =
+            KeyRow { metadata: Metadata { deletion: self.record_copy(source, location)?, ..row.metadata }, ..row };
+        let (length, etag) = (row.object_length(), (row.content.etag_md5.clone(), row.content.etag_parts));
         let committed = self.tx.put_version(&self.bucket, location, old, row)?;
         self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)?;
         Ok(())
@@ -331,12 +342,12 @@ impl<'a, 't> Applier<'a, 't> {
 
     fn update_root(&mut self, source: &KeyRow, before: &KeyRow) -> Result<(), CoreError> {
         let root = self.bucket.root();
-        if root.attributes != before.attributes {
+        if root.metadata.attributes != before.metadata.attributes {
             return Err(changed());
         }
         let updated = self.restore.restored(Base::Kept { row: &root, sequence: self.tx.stamp.sequence }, source);
         let bucket = self.tx.bucket(&self.restore.address)?;
-        self.tx.put_bucket(&BucketRow { root_attributes: updated.attributes, ..bucket })
+        self.tx.put_bucket(&BucketRow { root_attributes: updated.metadata.attributes, ..bucket })
     }
 
     fn delete(&mut self, before: &KeyRow) -> Result<(), CoreError> {
@@ -353,7 +364,7 @@ impl<'a, 't> Applier<'a, 't> {
         // Within the restored path, each directory is deleted or hidden by a step of its own.
         let policy = self.change.parent.lasting.map_or(EmptyDirectoryPolicy::Keep, EmptyDirectoryPolicy::KeepOuter);
         self.tx.handle_empty_ancestors(id, &entry.location.ancestors, policy)?;
-        match before.implicit {
+        match before.identity.implicit {
             true => Ok(()),
             false => self.tx.enqueue_deleted_event(&self.bucket, &self.key()?, &deleted, false),
         }
@@ -362,8 +373,8 @@ impl<'a, 't> Applier<'a, 't> {
     /// Returns the path's directory if it still is `before`, or else the one that the restore has made from `source`.
     fn own_directory(&self, source: &KeyRow, before: Option<&KeyRow>) -> Result<Entry, CoreError> {
         let is_own = |row: &KeyRow| match before {
-            Some(before) => row.generation == before.generation,
-            None => row.restored_from == source.etag_generation(),
+            Some(before) => row.identity.generation == before.identity.generation,
+            None => row.content.restored_from == source.etag_generation(),
         };
         self.current()?.filter(|entry| entry.row.is_subdirectory() && is_own(&entry.row)).ok_or_else(changed)
     }
@@ -371,14 +382,15 @@ impl<'a, 't> Applier<'a, 't> {
     fn hide(&mut self, source: &KeyRow, before: Option<&KeyRow>) -> Result<(), CoreError> {
         let id = self.restore.bucket_id();
         let Entry { location, row } = self.own_directory(source, before)?;
-        if row.implicit {
+        if row.identity.implicit {
             return Ok(());
         }
-        let used = *self.tx.usage(id, DirectoryId(row.directory))?;
+        let used = *self.tx.usage(id, DirectoryId(row.identity.directory))?;
         if used.is_empty() || used.quota_bytes != 0 || used.quota_names != 0 || used.snapshots != 0 {
             return Ok(());
         }
-        let row = KeyRow { implicit: true, ..self.tx.supersede(id, &location.name, &row)? };
+        let mut row = self.tx.supersede(id, &location.name, &row)?;
+        row.identity.implicit = true;
         self.tx.put_row(id, &location.name, &row)
     }
 

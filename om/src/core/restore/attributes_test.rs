@@ -9,7 +9,7 @@ use super::test_support::{Bucket, at, decode, from, path};
 use crate::core::command::*;
 use crate::core::directories::path::child_row_name;
 use crate::core::test_support::name;
-use crate::tables::key::{self, KeyRow, LockRow, MetaRow, Pair};
+use crate::tables::key::{self, Content, KeyRow, LockRow, MetaRow, Metadata, Pair};
 use crate::tables::{encode, inode};
 
 fn files(steps: &str) -> Bucket {
@@ -57,7 +57,7 @@ fn a_directory_with_snapshots_keeps_them_and_is_reported() {
     let status = bucket.restore(&from("s", []));
     let cause = "its permission to have snapshots was not restored: directory `d/` has snapshots; delete them first";
     assert_eq!((status.state(), skipped(&status)), (RestoreState::Incomplete, vec![format!("d/: {cause}")]));
-    let properties = bucket.details()["d/"].metadata.properties.clone().unwrap();
+    let properties = bucket.details()["d/"].metadata.metadata.properties.clone().unwrap();
     assert_eq!((properties.quota_names, properties.is_snapshottable), (0, true));
 }
 
@@ -66,7 +66,7 @@ fn a_quota_that_is_set_during_the_restore_stays() {
     let mut bucket = files("mkdir d, quota d 1000, snap s, quota d 2000");
     let id = bucket.start(&from("s", [])).unwrap();
     assert_eq!(skipped(&bucket.steps("quota d 3000").finish(id)), ["d/: it was changed after the restore began"]);
-    assert_eq!(bucket.details()["d/"].metadata.properties.as_ref().unwrap().quota_bytes, 3000);
+    assert_eq!(bucket.details()["d/"].metadata.metadata.properties.as_ref().unwrap().quota_bytes, 3000);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn properties_that_were_not_recorded_stay_as_they_are() {
     bucket.fixture.layout = 4;
     bucket.steps("put d/f 1, quota d 1000, snap s, quota d 2000, rm d/f").fixture.layout = 5;
     assert_eq!(bucket.restore(&from("s", [])).state(), RestoreState::Done);
-    assert_eq!(bucket.details()["d/"].metadata.properties.as_ref().unwrap().quota_bytes, 2000);
+    assert_eq!(bucket.details()["d/"].metadata.metadata.properties.as_ref().unwrap().quota_bytes, 2000);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_directory_that_keeps_new_entries_keeps_its_time() {
     let then = bucket.details();
     bucket.steps("snap s, put d/new 1, rm e/f").restore(&from("s", [om::RestorePath { keep_new: true, ..path("") }]));
     let now = bucket.details();
-    assert!(now["d/"].metadata.entries_changed_ms > then["d/"].metadata.entries_changed_ms);
+    assert!(now["d/"].metadata.metadata.entries_changed_ms > then["d/"].metadata.metadata.entries_changed_ms);
     assert_eq!(now["e/"], then["e/"]);
 }
 
@@ -118,15 +118,22 @@ fn a_replication_returns_unless_the_bucket_has_changed_it() {
     bucket.steps("storage asked 1, touch converted 5, touch aged 5");
     let class = vec![Pair { name: ozone_proto::lifecycle::STORAGE_CLASS_HEADER.into(), value: "GLACIER".into() }];
     let aged = MetaRow { headers: class, replication_chosen: 9, ..MetaRow::default() };
-    edit(&bucket, "asked", |row| KeyRow { replication: row.target_replication, target_replication: 0, ..row });
-    let replication = bucket.find("asked").unwrap().replication;
-    edit(&bucket, "converted", |row| KeyRow { replication, ..row });
-    edit(&bucket, "aged", |row| KeyRow { replication, meta: Some(aged.clone()), ..row });
+    edit(&bucket, "asked", |row| KeyRow {
+        content: Content { replication: row.content.target_replication, target_replication: 0, ..row.content },
+        ..row
+    });
+    let replication = bucket.find("asked").unwrap().content.replication;
+    edit(&bucket, "converted", |row| KeyRow { content: Content { replication, ..row.content }, ..row });
+    edit(&bucket, "aged", |row| KeyRow {
+        content: Content { replication, ..row.content },
+        metadata: Metadata { meta: Some(aged.clone()), ..row.metadata },
+        ..row
+    });
     let id = bucket.start(&from("s", [])).unwrap();
     assert_eq!(bucket.finish(id).done.unwrap().updated, 3);
     let targets = ["asked", "converted", "aged"].map(|path| bucket.find(path).unwrap().target());
     assert_eq!(targets, [Some(ozone_common::replication::Replication::THREE), None, None]);
-    assert_eq!(bucket.find("aged").unwrap().meta, Some(aged));
+    assert_eq!(bucket.find("aged").unwrap().metadata.meta, Some(aged));
 }
 
 #[test]
@@ -191,7 +198,7 @@ fn a_deep_tree_returns() {
 fn an_entry_from_before_the_reservation_of_its_name_returns() {
     let mut bucket = files("put d/old 1");
     let (id, row) = (BucketId(bucket.row().id), bucket.find("d/old").unwrap());
-    let directory = DirectoryId(bucket.find("d/").unwrap().directory);
+    let directory = DirectoryId(bucket.find("d/").unwrap().identity.directory);
     let [old, new] = [&b"old"[..], b".snapshot"].map(|part| key::key(id, &child_row_name(directory, part, false)));
     let mut batch = Batch::new();
     batch.delete(key::TABLE, old);

@@ -12,7 +12,7 @@ use super::modes::posix_acl_within;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
 use crate::tables::acl::AclRow;
-use crate::tables::key::{AttributesRow, KeyRow, LockRow, MetaRow, Pair};
+use crate::tables::key::{AttributesRow, Content, Identity, KeyRow, LockRow, MetaRow, Metadata, Origin, Pair};
 
 /// A change of one path.
 #[derive(Clone, Debug)]
@@ -82,11 +82,13 @@ pub(super) struct Parent {
 impl Parent {
     pub fn accepts(&self, found: &KeyRow) -> bool {
         let access = |row: &KeyRow| {
-            let attributes = row.attributes.clone().unwrap_or_default();
-            let attributes = posix_acl_within(attributes, &[found.attributes.as_ref()], |_| false);
-            (row.owner.clone(), attributes.mode, attributes.group, attributes.extended)
+            let attributes = row.metadata.attributes.clone().unwrap_or_default();
+            let attributes = posix_acl_within(attributes, &[found.metadata.attributes.as_ref()], |_| false);
+            (row.metadata.owner.clone(), attributes.mode, attributes.group, attributes.extended)
         };
-        let is_like = |like: &KeyRow| access(like) == access(found) && acl_within(&found.acl, &like.acl) == found.acl;
+        let is_like = |like: &KeyRow| {
+            access(like) == access(found) && acl_within(&found.metadata.acl, &like.metadata.acl) == found.metadata.acl
+        };
         match (self.id, &self.like) {
             (None, None) => true,
             (id, like) => id == found.directory_id() || like.as_ref().is_some_and(is_like),
@@ -106,7 +108,7 @@ impl Change {
             }
             Kind::Update { before, .. } => (RestoreAction::Update, 0, is_open(before)),
             Kind::Delete { before } => (RestoreAction::Delete, 0, is_open(before)),
-            Kind::Hide { before: Some(before), .. } if !before.implicit => (RestoreAction::Update, 0, None),
+            Kind::Hide { before: Some(before), .. } if !before.identity.implicit => (RestoreAction::Update, 0, None),
             Kind::Hide { .. } | Kind::Time { .. } => (RestoreAction::Unspecified, 0, None),
             Kind::Skip { action, cause } => (*action, 0, Some(cause.clone())),
         };
@@ -139,11 +141,14 @@ pub(super) enum Base<'a> {
 }
 
 pub(super) fn lock_of(row: &KeyRow) -> Option<LockRow> {
-    row.meta.as_ref()?.lock
+    row.metadata.meta.as_ref()?.lock
 }
 
 pub(super) fn with_meta(row: KeyRow, change: impl FnOnce(MetaRow) -> MetaRow) -> KeyRow {
-    KeyRow { meta: change(row.meta.unwrap_or_default()).unless_empty(), ..row }
+    KeyRow {
+        metadata: Metadata { meta: change(row.metadata.meta.unwrap_or_default()).unless_empty(), ..row.metadata },
+        ..row
+    }
 }
 
 pub(super) fn without_lock(row: KeyRow) -> KeyRow {
@@ -174,14 +179,16 @@ pub(super) fn stronger_lock(own: Option<LockRow>, source: Option<LockRow>) -> Op
 /// This undoes only requests for the file itself. Conversions and lifecycle transitions follow from the settings of the
 /// bucket, which a restore leaves as they are.
 fn target_replication(own: &KeyRow, source: &KeyRow) -> u32 {
-    let is_chosen =
-        |row: &KeyRow| row.target().is_some() || row.meta.as_ref().is_some_and(|it| it.replication_chosen != 0);
-    let [own_class, source_class] = [own, source].map(|row| row.meta.as_ref().and_then(MetaRow::storage_class));
+    let is_chosen = |row: &KeyRow| {
+        row.target().is_some() || row.metadata.meta.as_ref().is_some_and(|it| it.replication_chosen != 0)
+    };
+    let [own_class, source_class] =
+        [own, source].map(|row| row.metadata.meta.as_ref().and_then(MetaRow::storage_class));
     let wanted = source.target().unwrap_or_else(|| source.replication());
     match own_class == source_class && (is_chosen(own) || is_chosen(source)) {
         true if wanted == own.replication() => 0,
         true => wanted.number(),
-        false => own.target_replication,
+        false => own.content.target_replication,
     }
 }
 
@@ -192,8 +199,11 @@ impl Restore {
         if self.row.paths.get(index).is_none_or(|path| path.to.is_empty()) {
             return source;
         }
-        let owner = self.row.new_owner.clone().unwrap_or_else(|| source.owner.clone());
-        KeyRow { owner, properties: None, ..without_lock(source) }
+        let owner = self.row.new_owner.clone().unwrap_or_else(|| source.metadata.owner.clone());
+        let mut row = without_lock(source);
+        row.metadata.owner = owner;
+        row.metadata.properties = None;
+        row
     }
 
     /// Returns the row that a path has after it is restored from `source`.
@@ -209,15 +219,21 @@ impl Restore {
         // Versions are ordered by time. Any other key gets its old time, which lifecycle rules do not count from.
         let (modified_ms, backdated_from_ms) = match base {
             Base::New { now_ms, .. } if self.is_versioned() => (now_ms, 0),
-            Base::New { now_ms, .. } => (source.modified_ms, if source.modified_ms < now_ms { now_ms } else { 0 }),
-            _ if own.is_directory() || self.is_versioned() || own.modified_ms == source.modified_ms => {
-                (own.modified_ms, own.backdated_from_ms)
+            Base::New { now_ms, .. } => {
+                (source.metadata.modified_ms, if source.metadata.modified_ms < now_ms { now_ms } else { 0 })
             }
-            Base::Kept { .. } => (source.modified_ms, own.age_start_ms()),
+            _ if own.is_directory()
+                || self.is_versioned()
+                || own.metadata.modified_ms == source.metadata.modified_ms =>
+            {
+                (own.metadata.modified_ms, own.metadata.backdated_from_ms)
+            }
+            Base::Kept { .. } => (source.metadata.modified_ms, own.age_start_ms()),
         };
         let target_replication = target_replication(own, source);
 
-        let (from, data) = (source.meta.clone().unwrap_or_default(), stored.meta.clone().unwrap_or_default());
+        let (from, data) =
+            (source.metadata.meta.clone().unwrap_or_default(), stored.metadata.meta.clone().unwrap_or_default());
         let is_class = |header: &Pair| header.name == STORAGE_CLASS_HEADER;
         let mut headers = Vec::from_iter(from.headers.into_iter().filter(|header| !is_class(header)));
         headers.extend(data.headers.into_iter().filter(is_class));
@@ -233,12 +249,14 @@ impl Restore {
             // These stay with the data, like the header of the storage class.
             encryption: data.encryption,
             replication_chosen: match base {
-                Base::Kept { sequence, .. } if ![0, own.target_replication].contains(&target_replication) => sequence,
+                Base::Kept { sequence, .. } if ![0, own.content.target_replication].contains(&target_replication) => {
+                    sequence
+                }
                 _ => data.replication_chosen,
             },
         };
 
-        let from = source.attributes.clone().unwrap_or_default();
+        let from = source.metadata.attributes.clone().unwrap_or_default();
         let attributes = AttributesRow {
             // From the source.
             mode: from.mode,
@@ -254,84 +272,102 @@ impl Restore {
         };
 
         KeyRow {
-            // From the source.
-            etag_md5: source.etag_md5.clone(),
-            // Readers take the number of stored parts from the ETag.
-            etag_parts: if own.upload.is_empty() { source.etag_parts } else { stored.etag_parts },
-            checksum: source.checksum.clone(),
-            content_type: source.content_type,
-            owner: source.owner.clone(),
-            acl: source.acl.clone(),
-            meta: meta.unless_empty(),
-            attributes: (attributes != AttributesRow::default()).then_some(attributes),
-            modified_ms,
-            backdated_from_ms,
-            target_replication,
-            // A directory becomes implicit only after its entries are restored, by `Kind::Hide`.
-            implicit: own.implicit && source.implicit,
-
-            // From the source too, but stored outside a current row. See `super::directory`.
-            entries_changed_ms: own.entries_changed_ms,
-            child_count: own.child_count,
-            properties: own.properties.clone(),
-
-            // These stay with the data.
-            length: own.length,
-            slices: own.slices.clone(),
-            upload: own.upload.clone(),
-            spilled_slices: own.spilled_slices,
-            inline_replicas: own.inline_replicas,
-            inline_crc32c: own.inline_crc32c,
-            replication: own.replication,
-            has_fallback: own.has_fallback,
-            restored_from: own.restored_from,
-            replaced_by_user: own.replaced_by_user,
-            has_unverified_data: own.has_unverified_data,
-
-            // These identify the row or record its own history. They are new in a new row.
-            generation: own.generation,
-            directory: own.directory,
-            since: own.since,
-            versioned: own.versioned,
-            null_version: own.null_version,
-            lease: own.lease,
-            appended: own.appended,
-            snapshot_slice_bound: own.snapshot_slice_bound,
-            renamed_by: own.renamed_by,
-            last_lease: own.last_lease,
-            last_concat: own.last_concat,
-            skip_to: own.skip_to.clone(),
-            expiry_day: own.expiry_day,
-            assigned_id: own.assigned_id,
-            inode: own.inode,
-            foreign_id: own.foreign_id.clone(),
-            rewritten: own.rewritten,
-            is_replica: own.is_replica,
-            mirrored: own.mirrored,
-            copied_ms: own.copied_ms,
-            hidden_ms: own.hidden_ms,
-            has_default_retention: own.has_default_retention,
-            access_changed_ms: own.access_changed_ms,
-            has_imported_original: own.has_imported_original,
-            access_changed_epoch: own.access_changed_epoch,
-            copied_key_crc32c: own.copied_key_crc32c,
-            deletion: own.deletion.clone(),
-            current_from_ms: own.current_from_ms,
-            current_until_ms: own.current_until_ms,
+            identity: Identity {
+                // A directory becomes implicit only after its entries are restored, by `Kind::Hide`.
+                implicit: own.identity.implicit && source.identity.implicit,
+                // These identify the row or record its own history. They are new in a new row.
+                generation: own.identity.generation,
+                directory: own.identity.directory,
+                since: own.identity.since,
+                versioned: own.identity.versioned,
+                null_version: own.identity.null_version,
+                lease: own.identity.lease,
+                renamed_by: own.identity.renamed_by,
+                last_lease: own.identity.last_lease,
+                skip_to: own.identity.skip_to.clone(),
+                expiry_day: own.identity.expiry_day,
+                assigned_id: own.identity.assigned_id,
+                inode: own.identity.inode,
+                current_from_ms: own.identity.current_from_ms,
+                current_until_ms: own.identity.current_until_ms,
+            },
+            content: Content {
+                // From the source.
+                etag_md5: source.content.etag_md5.clone(),
+                // Readers take the number of stored parts from the ETag.
+                etag_parts: if own.content.upload.is_empty() {
+                    source.content.etag_parts
+                } else {
+                    stored.content.etag_parts
+                },
+                checksum: source.content.checksum.clone(),
+                target_replication,
+                // These stay with the data.
+                length: own.content.length,
+                slices: own.content.slices.clone(),
+                upload: own.content.upload.clone(),
+                spilled_slices: own.content.spilled_slices,
+                inline_replicas: own.content.inline_replicas,
+                inline_crc32c: own.content.inline_crc32c,
+                replication: own.content.replication,
+                has_fallback: own.content.has_fallback,
+                restored_from: own.content.restored_from,
+                replaced_by_user: own.content.replaced_by_user,
+                has_unverified_data: own.content.has_unverified_data,
+                appended: own.content.appended,
+                snapshot_slice_bound: own.content.snapshot_slice_bound,
+                last_concat: own.content.last_concat,
+                rewritten: own.content.rewritten,
+            },
+            metadata: Metadata {
+                content_type: source.metadata.content_type,
+                owner: source.metadata.owner.clone(),
+                acl: source.metadata.acl.clone(),
+                meta: meta.unless_empty(),
+                attributes: (attributes != AttributesRow::default()).then_some(attributes),
+                modified_ms,
+                backdated_from_ms,
+                // From the source too, but stored outside a current row. See `super::directory`.
+                entries_changed_ms: own.metadata.entries_changed_ms,
+                child_count: own.metadata.child_count,
+                properties: own.metadata.properties.clone(),
+                deletion: own.metadata.deletion.clone(),
+            },
+            origin: Origin {
+                foreign_id: own.origin.foreign_id.clone(),
+                is_replica: own.origin.is_replica,
+                mirrored: own.origin.mirrored,
+                copied_ms: own.origin.copied_ms,
+                hidden_ms: own.origin.hidden_ms,
+                has_default_retention: own.origin.has_default_retention,
+                access_changed_ms: own.origin.access_changed_ms,
+                has_imported_original: own.origin.has_imported_original,
+                access_changed_epoch: own.origin.access_changed_epoch,
+                copied_key_crc32c: own.origin.copied_key_crc32c,
+            },
         }
     }
 
     /// Returns whether a restore from `source` changes the row `current`, which has the same data.
     pub(super) fn changes_row(&self, current: &KeyRow, source: &KeyRow) -> bool {
         let restored = self.restored(Base::Kept { row: current, sequence: 0 }, source);
-        let stored = |row: &KeyRow| (row.meta.clone().unwrap_or_default(), row.attributes.clone().unwrap_or_default());
+        let stored = |row: &KeyRow| {
+            (row.metadata.meta.clone().unwrap_or_default(), row.metadata.attributes.clone().unwrap_or_default())
+        };
         stored(&restored) != stored(current)
-            || KeyRow { meta: current.meta.clone(), attributes: current.attributes.clone(), ..restored } != *current
+            || KeyRow {
+                metadata: Metadata {
+                    meta: current.metadata.meta.clone(),
+                    attributes: current.metadata.attributes.clone(),
+                    ..restored.metadata
+                },
+                ..restored
+            } != *current
     }
 
     /// Like [`Self::changes_row`], but also compares the properties of a directory if both sides have recorded them.
     pub(super) fn needs_update(&self, current: &KeyRow, source: &KeyRow) -> bool {
-        let properties = current.properties.as_ref().zip(source.properties.as_ref());
+        let properties = current.metadata.properties.as_ref().zip(source.metadata.properties.as_ref());
         properties.is_some_and(|(current, source)| current != source) || self.changes_row(current, source)
     }
 }

@@ -114,7 +114,7 @@ impl<'a> Since<'a> {
             Shape::Prefix => return Ok(false),
             Shape::Key => target.to_vec(),
             Shape::Tree if target.is_empty() => {
-                let root = top.pair.before.as_ref().and_then(|root| root.row.attributes.as_ref());
+                let root = top.pair.before.as_ref().and_then(|root| root.row.metadata.attributes.as_ref());
                 return Ok(digest(root) != self.dry_run.root_crc32c);
             }
             Shape::Tree => {

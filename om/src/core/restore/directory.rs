@@ -38,7 +38,7 @@ impl Sides<'_> {
     /// Returns an entry of the side `as_of`. A directory has all the fields that a row of the table `past` has.
     pub fn complete(&self, side: &Side, as_of: AsOf) -> Result<Side, CoreError> {
         let (bucket, mut side) = (self.restore.bucket_id(), side.clone());
-        let Some(directory) = side.row.directory_id().filter(|_| side.row.properties.is_none()) else {
+        let Some(directory) = side.row.directory_id().filter(|_| side.row.metadata.properties.is_none()) else {
             return Ok(side);
         };
         let is_current = match as_of {
@@ -47,9 +47,9 @@ impl Sides<'_> {
         };
         if is_current {
             let used = self.usage(&side.row)?;
-            side.row.entries_changed_ms = used.entries_changed_ms;
-            side.row.child_count = used.child_count();
-            side.row.properties = Some(Box::new(PropertiesRow::read(self.view, bucket, directory, &used)?));
+            side.row.metadata.entries_changed_ms = used.entries_changed_ms;
+            side.row.metadata.child_count = used.child_count();
+            side.row.metadata.properties = Some(Box::new(PropertiesRow::read(self.view, bucket, directory, &used)?));
         }
         Ok(side)
     }
@@ -62,8 +62,9 @@ impl Sides<'_> {
 
 /// S3 shows the time of a directory's row, and filesystem clients also see that of its entries.
 fn has_times_of(row: &KeyRow, used: &UsageRow, source: &KeyRow) -> bool {
-    let last_ms = |entries_changed_ms: u64| entries_changed_ms.max(row.modified_ms);
-    row.modified_ms == source.modified_ms && last_ms(used.entries_changed_ms) == last_ms(source.entries_changed_ms)
+    let last_ms = |entries_changed_ms: u64| entries_changed_ms.max(row.metadata.modified_ms);
+    row.metadata.modified_ms == source.metadata.modified_ms
+        && last_ms(used.entries_changed_ms) == last_ms(source.metadata.entries_changed_ms)
 }
 
 /// The result of a change that was made. It has the cause if a part of the change was skipped.
@@ -82,12 +83,15 @@ pub(super) fn restore_properties(
     row: &KeyRow,
     (source, before): (&KeyRow, Option<&KeyRow>),
 ) -> Result<(bool, Option<Error>), CoreError> {
-    let (Some(wanted), Some(directory)) = (source.properties.as_deref(), row.directory_id()) else {
+    let (Some(wanted), Some(directory)) = (source.metadata.properties.as_deref(), row.directory_id()) else {
         return Ok((false, None));
     };
     let bucket = checks.restore.bucket_id();
     let present = PropertiesRow::read(tx.view, bucket, directory, &tx.read_usage(bucket, directory)?)?;
-    if before.and_then(|row| row.properties.as_deref()).is_some_and(|before| *before != present && *wanted != present) {
+    if before
+        .and_then(|row| row.metadata.properties.as_deref())
+        .is_some_and(|before| *before != present && *wanted != present)
+    {
         return Ok((false, Some(Error::new(ErrorCode::KeyChanged, CHANGED))));
     }
     if quotas(&present) != quotas(wanted) {
@@ -105,23 +109,25 @@ pub(super) fn restore_properties(
 /// detect changes by them. Those entries are either new, or reported as skipped.
 pub(super) fn restore_time(tx: &mut Tx<'_>, checks: &Checks<'_>, entry: &Entry, source: &KeyRow) -> Applied {
     let Entry { location, row } = entry;
-    let (bucket, directory) = (checks.restore.bucket_id(), DirectoryId(row.directory));
+    let (bucket, directory) = (checks.restore.bucket_id(), DirectoryId(row.identity.directory));
     let used = tx.read_usage(bucket, directory)?;
-    let has_other_entries = used.child_count().zip(source.child_count).is_some_and(|(now, then)| now != then);
+    let has_other_entries = used.child_count().zip(source.metadata.child_count).is_some_and(|(now, then)| now != then);
     if has_other_entries || has_times_of(row, &used, source) {
         return Ok(None);
     }
     let mut refusals = Refusals::default();
-    if !refusals.allows("modification time was", checks.set_time(source.modified_ms))? {
+    if !refusals.allows("modification time was", checks.set_time(source.metadata.modified_ms))? {
         return Ok(refusals.0);
     }
-    if row.modified_ms != source.modified_ms {
-        let (modified_ms, backdated_from_ms) = (source.modified_ms, row.age_start_ms());
-        let row = KeyRow { modified_ms, backdated_from_ms, ..tx.supersede(bucket, &location.name, row)? };
+    if row.metadata.modified_ms != source.metadata.modified_ms {
+        let (modified_ms, backdated_from_ms) = (source.metadata.modified_ms, row.age_start_ms());
+        let mut row = tx.supersede(bucket, &location.name, row)?;
+        row.metadata.modified_ms = modified_ms;
+        row.metadata.backdated_from_ms = backdated_from_ms;
         tx.put_row(bucket, &location.name, &row)?;
     } else if row.since() <= tx.last_snapshot(bucket)? {
         tx.preserve_directory(bucket, &location.name, row)?;
     }
-    tx.usage(bucket, directory)?.entries_changed_ms = source.entries_changed_ms;
+    tx.usage(bucket, directory)?.entries_changed_ms = source.metadata.entries_changed_ms;
     Ok(None)
 }

@@ -149,12 +149,14 @@ fn restore_once(bucket: &mut Bucket, source: &Contents, request: om::StartRestor
     let actual = bucket.details();
     for (path, seen) in expected.iter_mut().filter(|(path, _)| top != target && is_under(path, &target, is_tree)) {
         // A copy leaves the properties of each directory as they are, and the bucket's root has no time to copy.
-        let Some(found) = actual.get(path).filter(|found| found.metadata.properties.is_some()) else { continue };
-        let kept = before.get(path).and_then(|seen| seen.metadata.properties.clone());
-        seen.metadata.properties = Some(kept.unwrap_or_default());
+        let Some(found) = actual.get(path).filter(|found| found.metadata.metadata.properties.is_some()) else {
+            continue;
+        };
+        let kept = before.get(path).and_then(|seen| seen.metadata.metadata.properties.clone());
+        seen.metadata.metadata.properties = Some(kept.unwrap_or_default());
         if top.is_empty() && *path == target {
-            seen.metadata.modified_ms = found.metadata.modified_ms;
-            seen.metadata.entries_changed_ms = found.metadata.entries_changed_ms;
+            seen.metadata.metadata.modified_ms = found.metadata.metadata.modified_ms;
+            seen.metadata.metadata.entries_changed_ms = found.metadata.metadata.entries_changed_ms;
         }
     }
     assert_same(&without_ancestors(actual), &without_ancestors(expected), &context);
@@ -183,7 +185,7 @@ fn restore_beside_writer(bucket: &mut Bucket, source: &Contents, request: &om::S
     let status = finish_roughly(bucket, id, |bucket| {
         let (path, text) = (known_path(bucket, source), bucket.fixture.sequence.to_string());
         if bucket.step(&format!("put {path} {text}")).is_ok() {
-            written.insert(bucket.find(&path).unwrap().generation, (path, text));
+            written.insert(bucket.find(&path).unwrap().identity.generation, (path, text));
         }
     });
     bucket.settle();

@@ -9,7 +9,7 @@ use crate::tables::key::{AttributesRow, KeyRow};
 
 /// Returns the row's attributes and its mode. A grant may give anybody full access to a row without a mode.
 fn inode_and_mode(row: &KeyRow) -> (Inode<'_>, u32) {
-    let own = row.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
+    let own = row.metadata.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
     let mode = own.unwrap_or(if row.is_directory() { 0o777 } else { 0o666 });
     (Inode::new("", row).with_mode(mode), mode)
 }
@@ -23,7 +23,7 @@ pub(super) fn is_within(row: &KeyRow, limit: &KeyRow) -> bool {
 /// Returns the attributes of `row`, changed to give nobody more than `source` or `present` does. `row` must be within
 /// `source`. If the owner has only narrowed the permissions, the present ones stay whole.
 pub(super) fn within_both(row: &KeyRow, source: &KeyRow, present: &KeyRow, is_shared: bool) -> AttributesRow {
-    let mut attributes = row.attributes.clone().unwrap_or_default();
+    let mut attributes = row.metadata.attributes.clone().unwrap_or_default();
     if !source.has_mode() || !is_within(present, source) {
         // A default mode gives the group and others their permissions only in a shared bucket.
         let default = if row.is_directory() { DIRECTORY_MODE } else { FILE_MODE };
@@ -32,7 +32,7 @@ pub(super) fn within_both(row: &KeyRow, source: &KeyRow, present: &KeyRow, is_sh
         return AttributesRow { mode: mode + 1, has_chosen_default_mode: false, ..attributes };
     }
     let AttributesRow { mode, group, extended, has_chosen_default_mode, .. } =
-        present.attributes.clone().unwrap_or_default();
+        present.metadata.attributes.clone().unwrap_or_default();
     attributes.extended.retain(|it| it.name != POSIX_ACL);
     attributes.extended.extend(extended.into_iter().filter(|it| it.name == POSIX_ACL));
     attributes.extended.sort_by(|a, b| a.name.cmp(&b.name));
@@ -68,12 +68,14 @@ pub(super) fn posix_acl_within(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::key::Identity;
 
     #[test]
     fn an_object_without_a_mode_takes_no_permissions_from_the_file_that_replaced_it() {
-        let object = KeyRow { generation: 1, ..KeyRow::default() };
+        let object = KeyRow { identity: Identity { generation: 1, ..Identity::default() }, ..KeyRow::default() };
         let attributes = AttributesRow { mode: 0o664 + 1, group: "other".into(), ..AttributesRow::default() };
-        let present = KeyRow { attributes: Some(attributes), ..object.clone() };
+        let mut present = object.clone();
+        present.metadata.attributes = Some(attributes);
         for (is_shared, mode) in [(false, 0o600), (true, 0o604)] {
             let expected = AttributesRow { mode: mode + 1, ..AttributesRow::default() };
             assert_eq!(within_both(&object, &object, &present, is_shared), expected);

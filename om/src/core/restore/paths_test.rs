@@ -14,7 +14,7 @@ fn after_undo(before: &str, paths: &[&str], between: &str) -> String {
     let undone = bucket.steps(between).restore(&om::StartRestore { undo: restored.id, ..Default::default() });
     assert_eq!([restored.state(), undone.state()], [RestoreState::Done; 2], "{before}; {between}");
     let entries = bucket.contents().into_iter().skip(1);
-    Vec::from_iter(entries.map(|(path, seen)| if seen.metadata.implicit { format!("({path})") } else { path }))
+    Vec::from_iter(entries.map(|(path, seen)| if seen.metadata.identity.implicit { format!("({path})") } else { path }))
         .join(" ")
 }
 

@@ -82,7 +82,7 @@ impl Checks<'_> {
             Kind::Put { source, before } => {
                 self.read(source)?;
                 let caller = self.limit_new_row(&mut source.row, before.as_ref(), &mut refusals)?;
-                if source.row.properties.is_some() {
+                if source.row.metadata.properties.is_some() {
                     let found = find_file_or_directory(view, &restore.bucket, &change.path, None)?;
                     self.limit_properties(&mut source.row, found.and_then(|it| it.row.directory_id()), &mut refusals)?;
                 }
@@ -90,7 +90,7 @@ impl Checks<'_> {
                 Some(caller)
             }
             Kind::Delete { .. } => Some(self.delete()?),
-            Kind::Hide { before: Some(before), .. } if !before.implicit => Some(self.delete()?),
+            Kind::Hide { before: Some(before), .. } if !before.identity.implicit => Some(self.delete()?),
             // A directory's time is checked when it is set, because that depends on the restore of its entries.
             Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => None,
         };
@@ -107,7 +107,7 @@ impl Checks<'_> {
         let Some(user) = self.user else { return self.put_with_lock(row, None) };
         // A new version of the present data keeps what the user may not change.
         let is_update = matches!(self.change.kind, Kind::Update { .. });
-        let kept = before.filter(|_| is_update).and_then(|it| it.meta.clone()).unwrap_or_default();
+        let kept = before.filter(|_| is_update).and_then(|it| it.metadata.meta.clone()).unwrap_or_default();
         self.limit_access(user, row, (before, &kept), refusals)?;
         let (caller, request) = match self.upload(row) {
             // Tags that stay as they are need no permission.
@@ -139,23 +139,24 @@ impl Checks<'_> {
         refusals: &mut Refusals,
     ) -> Result<(), CoreError> {
         let (view, bucket) = (self.context.0, &self.restore.bucket);
-        if !row.acl.is_empty() {
+        if !row.metadata.acl.is_empty() {
             // An entry gives nobody new access if the path has it now, or if an upload would inherit it.
             let ancestors = self.existing_ancestors()?;
             let mut held = match row.is_directory() {
                 true => for_new_directory(view, bucket, &ancestors)?,
                 false => for_new_key(view, bucket, &ancestors, &self.change.path)?,
             };
-            held.extend(before.into_iter().flat_map(|before| before.acl.iter().cloned()));
-            let limited = KeyRow { acl: acl_within(&row.acl, &held), ..row.clone() };
-            if limited.acl != row.acl
+            held.extend(before.into_iter().flat_map(|before| before.metadata.acl.iter().cloned()));
+            let mut limited = row.clone();
+            limited.metadata.acl = acl_within(&row.metadata.acl, &held);
+            if limited.metadata.acl != row.metadata.acl
                 && !refusals.allows("native ACL was", self.check_sharing(user, &self.change_acl(), &limited))?
             {
                 *row = limited;
             }
         }
         self.limit_mode(user, row, before, refusals)?;
-        let MetaRow { tags, s3_acl, .. } = row.meta.clone().unwrap_or_default();
+        let MetaRow { tags, s3_acl, .. } = row.metadata.meta.clone().unwrap_or_default();
         if s3_acl != kept.s3_acl
             && self.is_shared_by_s3_acl(user, row)?
             && !refusals.allows("S3 ACL was", self.check_sharing(user, &self.set_s3_acl(row), row))?
@@ -198,11 +199,13 @@ impl Checks<'_> {
         }
         let inherit = if row.is_directory() { inherit::for_directory } else { inherit::for_file };
         let inherited = inherit(bucket, &self.existing_ancestors()?, None);
-        let held = [inherited.as_ref(), before.and_then(|it| it.attributes.as_ref())];
-        let attributes = row.attributes.clone().map(|it| modes::posix_acl_within(it, &held, |name| caller.is(name)));
-        let mut limited = KeyRow { attributes, ..row.clone() };
+        let held = [inherited.as_ref(), before.and_then(|it| it.metadata.attributes.as_ref())];
+        let attributes =
+            row.metadata.attributes.clone().map(|it| modes::posix_acl_within(it, &held, |name| caller.is(name)));
+        let mut limited = row.clone();
+        limited.metadata.attributes = attributes;
         if let Some(present) = present.filter(|present| !modes::is_within(&limited, present)) {
-            limited.attributes = Some(modes::within_both(&limited, row, present, bucket.is_shared()));
+            limited.metadata.attributes = Some(modes::within_both(&limited, row, present, bucket.is_shared()));
         }
         if limited != *row {
             let cause = Error::new(ErrorCode::PermissionDenied, "only its owner may give others more access");
@@ -241,7 +244,7 @@ impl Checks<'_> {
 
     /// Returns whether the row's S3 ACL names anybody but the user, the row's owner and the bucket's.
     fn is_shared_by_s3_acl(&self, user: &dyn Rights, row: &KeyRow) -> Result<bool, CoreError> {
-        let Some(acl) = row.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref()) else { return Ok(false) };
+        let Some(acl) = row.metadata.meta.as_ref().and_then(|meta| meta.s3_acl.as_ref()) else { return Ok(false) };
         let (caller, bucket) = (self.caller(user)?, &self.restore.bucket);
         Ok(!acl_from_om(acl)
             .names_only(|name| caller.is(name) || name == bucket.owner || name == owner_of(row, bucket)))
@@ -298,7 +301,7 @@ impl Checks<'_> {
         directory: Option<DirectoryId>,
         refusals: &mut Refusals,
     ) -> Result<(), CoreError> {
-        let Some(wanted) = source.properties.as_deref_mut() else { return Ok(()) };
+        let Some(wanted) = source.metadata.properties.as_deref_mut() else { return Ok(()) };
         let (view, bucket) = (self.context.0, self.restore.bucket_id());
         let present = match directory {
             Some(directory) => PropertiesRow::read(view, bucket, directory, &usage::get(view, bucket, directory)?)?,

@@ -109,7 +109,7 @@ fn a_quota_that_the_restore_replaces_does_not_refuse_it() {
         let mut bucket = files(&format!("put d/a 1, put d/b 1, allow d {quota}, snap s, rm d/a, rm d/b, allow d 1"));
         assert_eq!(bucket.plan(&from("s", [])).unwrap().refusal, "");
         assert_eq!(bucket.restore(&from("s", [])).state(), RestoreState::Done);
-        assert_eq!(bucket.details()["d/"].metadata.properties.as_ref().unwrap().quota_names, quota);
+        assert_eq!(bucket.details()["d/"].metadata.metadata.properties.as_ref().unwrap().quota_names, quota);
     }
 }
 
@@ -171,8 +171,8 @@ fn a_versioned_restore_erases_nothing_and_keeps_locks() {
     let held = bucket.find("a").unwrap();
     assert_eq!(bucket.restore(&as_of(then)).state(), RestoreState::Done);
     assert_eq!((bucket.listing().as_str(), bucket.count(version::TABLE)), ("a=1 b=1", 6));
-    let kept = version::get(&bucket.fixture.store, BucketId(bucket.row().id), b"a", held.generation).unwrap();
-    assert_eq!(kept.unwrap().into_row().meta, held.meta);
+    let kept = version::get(&bucket.fixture.store, BucketId(bucket.row().id), b"a", held.identity.generation).unwrap();
+    assert_eq!(kept.unwrap().into_row().metadata.meta, held.metadata.meta);
 }
 
 #[test]

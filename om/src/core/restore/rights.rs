@@ -147,7 +147,7 @@ impl Checks<'_> {
         let lock = lock.map(|LockRow { mode, until_ms, legal_hold: held }| om::Lock { mode, until_ms, held });
         let meta = self.user.map(|_| om::ObjectMeta { lock, ..row.object_meta(true) });
         // Unlike a PUT, a copy overwrites a directory's marker even if it has no metadata.
-        let (length, origin) = (row.length, om::KeyOrigin::Copy.into());
+        let (length, origin) = (row.content.length, om::KeyOrigin::Copy.into());
         self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() }))
     }
 
@@ -204,10 +204,10 @@ impl Checks<'_> {
         let mut ops = Vec::new();
         ops.extend((was.tags != is.tags).then(|| self.set_tags(new)));
         ops.extend((was.acl != is.acl).then(|| self.set_s3_acl(new)));
-        ops.extend((old.acl != new.acl).then(|| self.change_acl()));
+        ops.extend((old.metadata.acl != new.metadata.acl).then(|| self.change_acl()));
         let storage = |row: &KeyRow| {
-            let attributes = row.attributes.clone().unwrap_or_default();
-            (row.target_replication, attributes.storage_policy, attributes.erasure_coding, attributes.replicas)
+            let attributes = row.metadata.attributes.clone().unwrap_or_default();
+            (row.content.target_replication, attributes.storage_policy, attributes.erasure_coding, attributes.replicas)
         };
         if storage(old) != storage(new) {
             ops.push(Op::SetStorage(om::SetStorage { bucket: bucket.clone(), path: key.clone(), change: None }));
@@ -216,9 +216,9 @@ impl Checks<'_> {
         let names = BTreeSet::from_iter(from.extended.keys().chain(to.extended.keys()));
         let set = om::SetAttributes {
             mode: (from.mode != to.mode).then(|| to.mode.unwrap_or(0)),
-            owner: (old.owner != new.owner).then(|| owner_of(new, &self.restore.bucket).to_owned()),
+            owner: (old.metadata.owner != new.metadata.owner).then(|| owner_of(new, &self.restore.bucket).to_owned()),
             group: (from.group != to.group).then(|| to.group.clone()),
-            modified_ms: (old.modified_ms != new.modified_ms).then_some(new.modified_ms),
+            modified_ms: (old.metadata.modified_ms != new.metadata.modified_ms).then_some(new.metadata.modified_ms),
             accessed_ms: (from.accessed_ms != to.accessed_ms).then_some(to.accessed_ms),
             removed: names.into_iter().filter(|it| from.extended.get(*it) != to.extended.get(*it)).cloned().collect(),
             ..Default::default()
@@ -231,7 +231,7 @@ impl Checks<'_> {
         let last = ops.pop();
         ops.iter().try_for_each(|op| self.check(op).map(drop))?;
         match last {
-            Some(op) if !has_other_rest && old.implicit == new.implicit => self.check(&op),
+            Some(op) if !has_other_rest && old.identity.implicit == new.identity.implicit => self.check(&op),
             Some(op) => self.check(&op).and_then(|_| self.put_with_lock(new, None)),
             None => self.put_with_lock(new, None),
         }

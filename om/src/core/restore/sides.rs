@@ -108,7 +108,7 @@ pub(super) fn directory_prefix(directory: DirectoryId) -> Vec<u8> {
 impl Sides<'_> {
     /// Returns the current usage of a directory, or of the bucket.
     pub fn usage(&self, directory: &KeyRow) -> Result<UsageRow, CoreError> {
-        Ok(usage::get(self.view, self.restore.bucket_id(), DirectoryId(directory.directory))?)
+        Ok(usage::get(self.view, self.restore.bucket_id(), DirectoryId(directory.identity.directory))?)
     }
 
     /// Checks that the user may list a directory.
@@ -187,7 +187,7 @@ impl Sides<'_> {
         if let Some(sequence) = as_of
             && let Some((_, snapshot)) = Scope::root(self.restore.bucket_id()).at(self.view, sequence)?
         {
-            root.attributes = snapshot.root_attributes;
+            root.metadata.attributes = snapshot.root_attributes;
         }
         if path.is_empty() {
             return Ok((Some(Side { name: Bytes::new(), row: root, place: Place::Side }), Vec::new(), 0));

@@ -82,11 +82,12 @@ pub(super) fn add(
     }
     tally.counts.add(wire.action(), wire.length);
     if let Kind::Update { source, before } = &change.kind
-        && let Some((present, restored)) = before.properties.as_deref().zip(source.row.properties.as_deref())
+        && let Some((present, restored)) =
+            before.metadata.properties.as_deref().zip(source.row.metadata.properties.as_deref())
         && quotas(present) != quotas(restored)
         && (present.quota_bytes != 0 || present.quota_names != 0)
     {
-        tally.quotas.insert(before.directory, lasting_quotas(present, restored));
+        tally.quotas.insert(before.identity.directory, lasting_quotas(present, restored));
     }
     let growth = match &change.kind {
         Kind::Put { source, before } => {

@@ -22,7 +22,7 @@ use crate::core::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket,
 use crate::core::{find_bucket, invariants};
 use crate::tables::bucket::BucketRow;
 use crate::tables::grant::GrantRange;
-use crate::tables::key::{ChecksumRow, KeyRow, MetaRow, Pair};
+use crate::tables::key::{ChecksumRow, Content, Identity, KeyRow, MetaRow, Metadata, Pair};
 use crate::tables::past::PropertiesRow;
 use crate::tables::upload::UploadId;
 use crate::tables::{deleted, snapshot, usage, value};
@@ -198,7 +198,7 @@ impl Bucket {
     }
 
     fn convert(&mut self, key: &str) -> Outcome {
-        let row = self.find(key).filter(|row| !row.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
+        let row = self.find(key).filter(|row| !row.content.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
         let replication = if row.replication() == Replication::ONE { Replication::THREE } else { Replication::ONE };
         let copies = self.see(key, &row).blocks;
         let (blocks, grants) = self.write(replication, copies.len(), &copies);
@@ -210,7 +210,7 @@ impl Bucket {
 
     /// Appends a block to a file, and replaces its last block by a copy, as a writer does that merges small blocks.
     fn merge(&mut self, key: &str) -> Outcome {
-        self.find(key).filter(|row| !row.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
+        self.find(key).filter(|row| !row.content.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
         self.run(open(key, OpenMode::Append))?;
         let last = self.see(key, &self.find(key).unwrap()).blocks.pop().unwrap();
         self.sync(key, &[last], true)
@@ -223,8 +223,8 @@ impl Bucket {
         let sync = SyncFile {
             holder: client(0),
             address: at(),
-            lease: row.lease,
-            offset: row.length - replaced * BLOCK_LENGTH,
+            lease: row.identity.lease,
+            offset: row.content.length - replaced * BLOCK_LENGTH,
             length: (replaced + 1) * BLOCK_LENGTH,
             segments: Vec::new(),
             data: Data::Blocks { blocks, grants: grants.clone(), shared: None },
@@ -355,21 +355,27 @@ impl Bucket {
         let blocks = read::describe_key(&view, &name(&encode(path)), &found, true).unwrap().blocks;
         let contents =
             |id: u64| if self.purged.contains(&id) { panic!("`{path}` has lost a block") } else { self.blocks[&id] };
-        let meta = MetaRow { lock: None, replication_chosen: 0, ..row.meta.clone().unwrap_or_default() };
+        let meta = MetaRow { lock: None, replication_chosen: 0, ..row.metadata.meta.clone().unwrap_or_default() };
         let is_file = !row.is_directory();
         let metadata = KeyRow {
-            modified_ms: if is_file && !is_versioned { row.modified_ms } else { 0 },
-            restored_from: if is_file { row.etag_generation() } else { 0 },
-            length: row.length,
-            etag_md5: row.etag_md5.clone(),
-            etag_parts: row.etag_parts,
-            meta: meta.unless_empty(),
-            checksum: row.checksum.clone(),
-            content_type: row.content_type,
-            owner: row.owner.clone(),
-            acl: row.acl.clone(),
-            implicit: row.implicit,
-            attributes: row.attributes.clone().filter(|it| *it != Default::default()),
+            identity: Identity { implicit: row.identity.implicit, ..Identity::default() },
+            content: Content {
+                restored_from: if is_file { row.etag_generation() } else { 0 },
+                length: row.content.length,
+                etag_md5: row.content.etag_md5.clone(),
+                etag_parts: row.content.etag_parts,
+                checksum: row.content.checksum.clone(),
+                ..Content::default()
+            },
+            metadata: Metadata {
+                modified_ms: if is_file && !is_versioned { row.metadata.modified_ms } else { 0 },
+                meta: meta.unless_empty(),
+                content_type: row.metadata.content_type,
+                owner: row.metadata.owner.clone(),
+                acl: row.metadata.acl.clone(),
+                attributes: row.metadata.attributes.clone().filter(|it| *it != Default::default()),
+                ..Metadata::default()
+            },
             ..KeyRow::default()
         };
         let text = inline.map(|(bytes, _)| String::from_utf8(bytes.to_vec()).unwrap()).unwrap_or_default();
@@ -379,7 +385,10 @@ impl Bucket {
     pub fn contents(&self) -> Contents {
         let (view, bucket) = (self.fixture.view(), self.row());
         let mut walk = Walk::from(&view, &bucket, Bound::Unbounded, None).unwrap();
-        let root = KeyRow { attributes: bucket.root_attributes.clone(), ..KeyRow::default() };
+        let root = KeyRow {
+            metadata: Metadata { attributes: bucket.root_attributes.clone(), ..Metadata::default() },
+            ..KeyRow::default()
+        };
         let mut contents = Contents::from([(String::new(), self.see("/", &root))]);
         while let Some((path, row)) = walk.next().unwrap() {
             let path = decode(&path);
@@ -398,12 +407,12 @@ impl Bucket {
             if let Some(directory) = row.directory_id() {
                 let id = BucketId(bucket.id);
                 let used = usage::get(&view, id, directory).unwrap();
-                metadata.properties = Some(PropertiesRow::read(&view, id, directory, &used).unwrap().into());
-                metadata.modified_ms = row.modified_ms;
-                metadata.entries_changed_ms =
+                metadata.metadata.properties = Some(PropertiesRow::read(&view, id, directory, &used).unwrap().into());
+                metadata.metadata.modified_ms = row.metadata.modified_ms;
+                metadata.metadata.entries_changed_ms =
                     stat::status(&view, &at(), Some(&name(&encode(path)))).unwrap().modified_ms;
             } else if bucket.versioning() == Versioning::Off {
-                metadata.replication = row.target().unwrap_or_else(|| row.replication()).number();
+                metadata.content.replication = row.target().unwrap_or_else(|| row.replication()).number();
             }
         }
         contents

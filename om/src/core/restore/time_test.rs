@@ -17,7 +17,7 @@ use crate::core::command::*;
 use crate::core::lifecycle::test_support::{put_rules, run_due_work};
 use crate::core::test_support::{name, put, seeds};
 use crate::core::versions::version;
-use crate::tables::key::{self, EncryptionRow, KeyRow, MetaRow, Pair};
+use crate::tables::key::{self, Content, EncryptionRow, KeyRow, MetaRow, Metadata, Pair};
 use crate::tables::{LAYOUT_FLOOR, encode, period};
 
 const KEYS: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
@@ -60,7 +60,7 @@ fn skipped(status: &om::RestoreStatus) -> BTreeSet<String> {
 fn keys(bucket: &Bucket) -> Contents {
     let mut contents = bucket.contents();
     contents.remove("");
-    contents.values_mut().for_each(|seen| seen.metadata.modified_ms = 0);
+    contents.values_mut().for_each(|seen| seen.metadata.metadata.modified_ms = 0);
     contents
 }
 
@@ -312,7 +312,7 @@ fn the_history_of_an_upgraded_bucket_begins_when_the_upgrade_is_finalized() {
     bucket.fixture.layout = LAYOUT_FLOOR;
     set_versioning(&mut bucket, Versioning::Enabled);
     let early = bucket.steps("put a 1, put a 2, put b 1, del b, put c 1, snap s").fixture.now_ms;
-    assert_eq!((bucket.find("a").unwrap().current_from_ms, bucket.count(period::ENDS)), (0, 0));
+    assert_eq!((bucket.find("a").unwrap().identity.current_from_ms, bucket.count(period::ENDS)), (0, 0));
     assert!(bucket.plan(&as_of(early)).unwrap_err().message.contains("begins when the upgrade is finalized"));
     bucket.fixture.now_ms += 1;
     bucket.fixture.upgrade();
@@ -363,9 +363,13 @@ fn data_that_a_user_or_a_former_key_has_replaced_comes_from_a_snapshot() {
         edit(bucket.steps("convert k"), "k", |row| match is_encrypted {
             true => {
                 let meta = Some(MetaRow { encryption: encryption.clone(), ..MetaRow::default() });
-                KeyRow { meta, replaced_by_user: 0, ..row }
+                KeyRow {
+                    content: Content { replaced_by_user: 0, ..row.content },
+                    metadata: Metadata { meta, ..row.metadata },
+                    ..row
+                }
             }
-            false => KeyRow { has_unverified_data: true, ..row },
+            false => KeyRow { content: Content { has_unverified_data: true, ..row.content }, ..row },
         });
         for request in [as_of(then)].into_iter().chain((replaced == 1).then(|| from("s", []))) {
             let plan = bucket.plan(&request).unwrap();

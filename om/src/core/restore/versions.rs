@@ -44,7 +44,7 @@ impl Sides<'_> {
         // A rewrite after that time claims to have kept the data, which is believed only of an admin or a gateway.
         let is_usable = |row: &KeyRow| {
             row.etag_generation() == then.etag_generation()
-                && (row.replaced_by_user <= then.replaced_by_user || !row.has_unverified_data)
+                && (row.content.replaced_by_user <= then.content.replaced_by_user || !row.content.has_unverified_data)
         };
         let found = match stored.filter(is_best) {
             Some(row) => Some((row, Place::Version)),
@@ -61,7 +61,7 @@ impl Sides<'_> {
     fn period_at(&self, name: &[u8], time_ms: u64) -> Result<Option<(KeyRow, Option<KeyRow>)>, CoreError> {
         let id = self.restore.bucket_id();
         let stored = |row: KeyRow| (described(&row), Some(row).filter(|row| !row.is_hidden()));
-        if let Some(current) = key::get(self.view, id, name)?.filter(|row| row.current_from_ms <= time_ms) {
+        if let Some(current) = key::get(self.view, id, name)?.filter(|row| row.identity.current_from_ms <= time_ms) {
             return Ok(Some(stored(current)));
         }
         // The records sort by their ends, the latest first.
@@ -69,7 +69,7 @@ impl Sides<'_> {
         let mut later =
             self.view.scan(period::TABLE, Bound::Included(&latest), Bound::Excluded(&earliest), Direction::Reverse)?;
         let record = later.next().map(|entry| decode::<PeriodRow>(period::TABLE, entry?.1)).transpose()?;
-        let contains = |row: &KeyRow| (row.current_from_ms..row.current_until_ms).contains(&time_ms);
+        let contains = |row: &KeyRow| (row.identity.current_from_ms..row.identity.current_until_ms).contains(&time_ms);
         Ok(match record.map(|record| record.row).filter(contains) {
             Some(recorded) => Some((recorded, None)),
             None => self.find_version(name, contains)?.map(stored),
@@ -113,7 +113,9 @@ impl Sides<'_> {
     /// Returns whether a command after `sequence` has changed what clients see of a key in a versioned bucket.
     pub(super) fn has_new_period(&self, name: &[u8], sequence: u64) -> Result<bool, CoreError> {
         // A version that becomes current again has a new `since`, as has one that is converted.
-        let is_new = |row: &KeyRow| row.generation > sequence || row.since > sequence.max(row.rewritten);
+        let is_new = |row: &KeyRow| {
+            row.identity.generation > sequence || row.identity.since > sequence.max(row.content.rewritten)
+        };
         for version in self.versions(name)?.take(2) {
             let VersionRow { row, removed } = version?;
             if row.as_ref().is_some_and(is_new) || removed != u64::MAX && removed > sequence {

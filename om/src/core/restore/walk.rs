@@ -107,7 +107,7 @@ impl<'a> Walk<'a> {
         let shape = Shape::of(restore, path);
         let top = sides.top(path)?;
         let is_in_place = path.to.is_empty();
-        let id_of = |side| directory(side).map(|side| DirectoryId(side.row.directory));
+        let id_of = |side| directory(side).map(|side| DirectoryId(side.row.identity.directory));
         let within = match id_of(&top.pair.source) {
             _ if !is_in_place || path.keep_new || restore.is_versioned() => None,
             Some(id) if Some(id) == id_of(&top.pair.before) => Some(Within::Directory(id)),
@@ -285,7 +285,7 @@ impl<'a> Walk<'a> {
             return Some(Level { source: Some(self.path.path.to_vec()), before: Some(self.path.target().to_vec()) });
         }
         let Frame { pair, obstacle, .. } = self.frame();
-        let prefix = |side| directory(side).map(|side| directory_prefix(DirectoryId(side.row.directory)));
+        let prefix = |side| directory(side).map(|side| directory_prefix(DirectoryId(side.row.identity.directory)));
         let level = Level { source: prefix(&pair.source), before: prefix(&pair.before) };
         (obstacle.is_none() && (level.source.is_some() || level.before.is_some())).then_some(level)
     }
@@ -423,13 +423,14 @@ impl<'a> Walk<'a> {
     fn hide(&self, source: &KeyRow, before: Option<&KeyRow>) -> Result<Option<Kind>, CoreError> {
         let Sides { view, restore, .. } = self.sides;
         let frame = self.frame();
-        if !source.implicit || self.path.keep_new && before.is_some_and(|before| !before.implicit) {
+        if !source.identity.implicit || self.path.keep_new && before.is_some_and(|before| !before.identity.implicit) {
             return Ok(None);
         }
         // The view does not show the changes of the page that is being planned.
         let is_hidden = !frame.has_changed_children
-            && before.is_some_and(|before| before.implicit)
-            && path::find(view, &restore.bucket, &frame.directory_path(), None)?.is_none_or(|entry| entry.row.implicit);
+            && before.is_some_and(|before| before.identity.implicit)
+            && path::find(view, &restore.bucket, &frame.directory_path(), None)?
+                .is_none_or(|entry| entry.row.identity.implicit);
         Ok((!is_hidden).then(|| Kind::Hide { source: source.clone(), before: before.cloned() }))
     }
 }

@@ -20,7 +20,7 @@ use crate::core::transaction::Tx;
 use crate::core::versions::version::{self, Versions};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::{KeyRow, MetaRow};
+use crate::tables::key::{KeyRow, MetaRow, Metadata, Origin};
 use crate::tables::site;
 use crate::tables::version::{VersionId, VersionRow};
 
@@ -31,10 +31,10 @@ const EXAMINED_MAX: usize = 1000;
 /// Returns the owner and the ACLs of a version, without its ID and times.
 pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
     om::VersionAccess {
-        owner: row.owner.clone(),
-        acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
-        s3_acl: row.meta.as_ref().and_then(|meta| meta.s3_acl.clone()),
-        owned_by_bucket_owner: row.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner),
+        owner: row.metadata.owner.clone(),
+        acl: row.metadata.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
+        s3_acl: row.metadata.meta.as_ref().and_then(|meta| meta.s3_acl.clone()),
+        owned_by_bucket_owner: row.metadata.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner),
         ..Default::default()
     }
 }
@@ -42,13 +42,10 @@ pub(super) fn of(row: &KeyRow) -> om::VersionAccess {
 /// Reverses [`of`].
 pub(in crate::core) fn with(row: KeyRow, access: om::VersionAccess) -> Result<KeyRow, CoreError> {
     let om::VersionAccess { owner, acl, s3_acl, owned_by_bucket_owner, changed_epoch, changed_ms, .. } = access;
-    let meta = MetaRow { s3_acl, owned_by_bucket_owner, ..row.meta.clone().unwrap_or_default() };
+    let meta = MetaRow { s3_acl, owned_by_bucket_owner, ..row.metadata.meta.clone().unwrap_or_default() };
     Ok(KeyRow {
-        owner,
-        acl: parse_acl(&acl)?,
-        meta: meta.unless_empty(),
-        access_changed_epoch: changed_epoch,
-        access_changed_ms: changed_ms,
+        metadata: Metadata { owner, acl: parse_acl(&acl)?, meta: meta.unless_empty(), ..row.metadata },
+        origin: Origin { access_changed_epoch: changed_epoch, access_changed_ms: changed_ms, ..row.origin },
         ..row
     })
 }
@@ -60,17 +57,17 @@ pub(in crate::core) fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: KeyRow) -> 
     }
     let now = (bucket.site.unwrap_or_default().epoch, tx.stamp.now_ms);
     // A clock can go back, and a bucket that ends its replication loses its epoch.
-    let after_previous = (row.access_changed_epoch, row.access_changed_ms.saturating_add(1));
+    let after_previous = (row.origin.access_changed_epoch, row.origin.access_changed_ms.saturating_add(1));
     let (access_changed_epoch, access_changed_ms) = now.max(after_previous);
-    KeyRow { access_changed_epoch, access_changed_ms, ..row }
+    KeyRow { origin: Origin { access_changed_epoch, access_changed_ms, ..row.origin }, ..row }
 }
 
 fn identified(row: &KeyRow) -> om::VersionAccess {
     om::VersionAccess {
         version: VersionId::of(row).to_string(),
-        modified_ms: row.modified_ms,
-        changed_epoch: row.access_changed_epoch,
-        changed_ms: row.access_changed_ms,
+        modified_ms: row.metadata.modified_ms,
+        changed_epoch: row.origin.access_changed_epoch,
+        changed_ms: row.origin.access_changed_ms,
         ..of(row)
     }
 }
@@ -95,16 +92,16 @@ pub(crate) fn list(
     while let Some((_, version, _)) = versions.next()?.filter(|(name, ..)| name == key) {
         let is_sent = !version.is_marker() && !version.is_hidden();
         let row = version.into_row();
-        if row.generation < work.generation && !is_scanned {
+        if row.identity.generation < work.generation && !is_scanned {
             break;
         }
-        let equals_new_copy = row.access_changed_ms == 0 && of(&row) == om::VersionAccess::default();
+        let equals_new_copy = row.origin.access_changed_ms == 0 && of(&row) == om::VersionAccess::default();
         if is_sent && (overrides || !equals_new_copy) {
             page.versions.push(om::VersionAccess { overrides, ..identified(&row) });
         }
         examined += 1;
         if page.versions.len() == LISTED_MAX || examined == EXAMINED_MAX {
-            page.next = row.generation;
+            page.next = row.identity.generation;
             break;
         }
     }
@@ -128,9 +125,10 @@ pub(crate) fn differing(
         Err(CoreError::Rejected(_)) => None,
         found => found?.filter(|found| !found.is_marker()).map(VersionRow::into_row),
     };
-    let Some(copy) = found.filter(|copy| copy.modified_ms == wanted.modified_ms) else { return Ok(None) };
+    let Some(copy) = found.filter(|copy| copy.metadata.modified_ms == wanted.modified_ms) else { return Ok(None) };
     let differs = om::VersionAccess { overrides: wanted.overrides, ..identified(&copy) } != *wanted;
-    let is_stale = (wanted.changed_epoch, wanted.changed_ms) < (copy.access_changed_epoch, copy.access_changed_ms);
+    let is_stale =
+        (wanted.changed_epoch, wanted.changed_ms) < (copy.origin.access_changed_epoch, copy.origin.access_changed_ms);
     Ok((differs && (wanted.overrides || !is_stale)).then_some(id))
 }
 

@@ -58,16 +58,16 @@ impl History {
     /// The ETag is left out, because the copy of one that is no MD5 has another.
     fn add(&mut self, row: &KeyRow, is_marker: bool, request: &om::ReadDigests) {
         let id = VersionId::of(row).to_string();
-        self.versions.bytes(id).number(row.modified_ms).number(row.object_length()).number(is_marker.into());
+        self.versions.bytes(id).number(row.metadata.modified_ms).number(row.object_length()).number(is_marker.into());
         self.current.get_or_insert_with(|| self.versions.value());
-        let tags = row.meta.iter().flat_map(|meta| &meta.tags);
+        let tags = row.metadata.meta.iter().flat_map(|meta| &meta.tags);
         let tags: BTreeMap<_, _> = tags.map(|tag| (&tag.name, &tag.value)).collect();
         self.metadata.number(tags.len() as u64);
         for (name, value) in tags {
             self.metadata.bytes(name).bytes(value);
         }
-        let lock = row.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
-        let is_retained = lock.until_ms > request.now_ms && !row.has_default_retention;
+        let lock = row.metadata.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
+        let is_retained = lock.until_ms > request.now_ms && !row.origin.has_default_retention;
         let (mode, until_ms) = if is_retained { (lock.mode, lock.until_ms) } else { (0, 0) };
         self.metadata.number(mode.into()).number(until_ms).number((lock.legal_hold == Some(true)).into());
         if request.has_access && !is_marker {
@@ -144,7 +144,7 @@ pub(crate) fn objects(
     let mut objects = Vec::new();
     let mut add = |key: &Bytes, version: String, row: &KeyRow| {
         let length = row.object_length();
-        let modified_ms = row.modified_ms;
+        let modified_ms = row.metadata.modified_ms;
         let object = om::SiteObject { key: key.clone(), version, copy: key.clone(), length, modified_ms };
         objects.extend((length != 0).then_some(object));
     };
@@ -181,7 +181,11 @@ pub(crate) fn originals(
         let is_marker = version.is_marker();
         let row = version.into_row();
         if !(row.is_hidden() || is_marker && skips_markers) {
-            found.push(Original { id: VersionId::of(&row).to_string(), modified_ms: row.modified_ms, is_marker });
+            found.push(Original {
+                id: VersionId::of(&row).to_string(),
+                modified_ms: row.metadata.modified_ms,
+                is_marker,
+            });
         }
     }
     found.reverse();

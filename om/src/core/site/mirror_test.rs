@@ -44,8 +44,15 @@ impl TestSite {
             let name = path::find(&view, &site.bucket, &path, as_of).unwrap().unwrap().location.name;
             let time = times::time_and_child_count(&view, site.id, &name, &row, as_of).unwrap();
             let content = value::get(&view, site.id, &row).unwrap().unwrap_or_default().0;
-            let metadata =
-                (time, row.backdated_from_ms, row.deletion, row.owner, row.attributes, row.acl, row.implicit);
+            let metadata = (
+                time,
+                row.metadata.backdated_from_ms,
+                row.metadata.deletion,
+                row.metadata.owner,
+                row.metadata.attributes,
+                row.metadata.acl,
+                row.identity.implicit,
+            );
             tree.insert(path, (content, format!("{metadata:?}")));
         }
         tree
@@ -272,7 +279,7 @@ fn an_implicit_directory_that_a_round_empties_and_deletes_is_freed() {
     source.put("a/1").unwrap();
     source.send_all(&mut mirror).unwrap();
     let directory = path::find(&mirror.core.view(), &mirror.site().bucket, b"a/", None).unwrap().unwrap().row;
-    assert!(directory.implicit);
+    assert!(directory.identity.implicit);
     source.run(rename(b"a/1", b"1")).unwrap();
     source.run(remove(b"a")).unwrap();
     assert_eq!(source.send_all(&mut mirror), Ok(0));

@@ -22,7 +22,7 @@ use crate::core::snapshots::history::{directory_path, journal, row_at};
 use crate::core::snapshots::moves::{Interval, Moves};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::deletion::DeletionRow;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, Metadata};
 use crate::tables::snapshot::{self, ChangeRow};
 use crate::tables::{decode, past, split_u64};
 
@@ -47,7 +47,11 @@ pub(crate) fn read(
     let interval = Interval { bucket: site.id, from, to: snapshot.sequence };
     let mut page = Page { view, site, interval, entries: BTreeMap::new(), names: BTreeSet::new(), bytes: 0 };
     if cursor.is_empty() {
-        let attributes = KeyRow { attributes: snapshot.root_attributes, ..KeyRow::default() }.attributes(true);
+        let attributes = KeyRow {
+            metadata: Metadata { attributes: snapshot.root_attributes, ..Metadata::default() },
+            ..KeyRow::default()
+        }
+        .attributes(true);
         page.push(om::MirrorEntry { attributes, ..Default::default() });
     }
     let next = match round.is_full {
@@ -148,16 +152,20 @@ impl Page<'_> {
             is_absent: false,
             base_path: self.base_path(name, row)?.unwrap_or_default(),
             // The time tells generations apart that a restored or another cluster has issued again.
-            content: row.client_generation() ^ row.modified_ms.reverse_bits(),
+            content: row.client_generation() ^ row.metadata.modified_ms.reverse_bits(),
             length: row.object_length(),
             modified_ms: times::time_and_child_count(self.view, self.site.id, name, row, Some(self.interval.to))?.0,
-            owner: if row.owner.is_empty() { self.site.bucket.owner.clone() } else { row.owner.clone() },
+            owner: if row.metadata.owner.is_empty() {
+                self.site.bucket.owner.clone()
+            } else {
+                row.metadata.owner.clone()
+            },
             meta: Some(om::ObjectMeta { encryption: row.encryption().map(encryption), ..row.object_meta(true) }),
             attributes: row.attributes(true),
-            acl: row.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
-            is_implicit: row.implicit,
-            backdated_from_ms: row.backdated_from_ms,
-            deletion: row.deletion.clone().map(|row| {
+            acl: row.metadata.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
+            is_implicit: row.identity.implicit,
+            backdated_from_ms: row.metadata.backdated_from_ms,
+            deletion: row.metadata.deletion.clone().map(|row| {
                 let DeletionRow { path, mark, parent_mark, region } = *row;
                 om::Deletion { path, mark, parent_mark, region }
             }),

@@ -136,7 +136,7 @@ fn send(source: &mut TestSite, destination: &mut TestSite, limit: usize) -> usiz
         let history = |site: &TestSite| site.listed(true, 0).remove(&work.key).unwrap_or_default();
         let (originals, copies) = (history(source), history(destination));
         for (id, _) in copies.iter().filter(|copy| !originals.contains(copy)) {
-            let is_erased = work.erased_ms.contains(&destination.row(&work.key, id).modified_ms);
+            let is_erased = work.erased_ms.contains(&destination.row(&work.key, id).metadata.modified_ms);
             if is_erased || work.hides_surplus {
                 let write = om::ReplicaWrite { version: id.clone(), is_erased: true, ..Default::default() };
                 let deleted = VersionId::parse(id).filter(|_| deletes && is_erased);
@@ -148,7 +148,7 @@ fn send(source: &mut TestSite, destination: &mut TestSite, limit: usize) -> usiz
         let start = originals.iter().rposition(|version| copies.contains(version)).map_or(0, |index| index + 1);
         for (id, is_marker) in &originals[start..] {
             let after_version = history(destination).pop().unwrap_or_default().0;
-            let modified_ms = source.row(&work.key, id).modified_ms;
+            let modified_ms = source.row(&work.key, id).metadata.modified_ms;
             let write = om::ReplicaWrite { version: id.clone(), after_version, modified_ms, ..Default::default() };
             destination.take_write(&work.key, write, is_marker.then_some(None)).unwrap();
         }
@@ -341,7 +341,7 @@ fn a_copy_is_complete_only_up_to_its_oldest_missing_change() {
 
     east.core.now_ms += 60_000;
     east.write(b"late");
-    let written_ms = east.row(b"late", &east.listed(false, 0)[&b"late"[..]][0].0).modified_ms;
+    let written_ms = east.row(b"late", &east.listed(false, 0)[&b"late"[..]][0].0).metadata.modified_ms;
     east.core.now_ms += 60_000;
     exchange(&mut east, &mut west).unwrap();
     assert_eq!(west.complete_ms(), written_ms);

@@ -26,7 +26,7 @@ use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::inode;
-use crate::tables::key::{self, AttributesRow, KeyRow, MetaRow};
+use crate::tables::key::{self, AttributesRow, Identity, KeyRow, MetaRow, Metadata, Origin};
 
 /// The staging directory. Its name is reserved, so no source has it, and no client can read the files in it.
 const STAGING: &[u8] = SNAPSHOT_DIRECTORY;
@@ -64,27 +64,29 @@ impl Wanted {
     /// Returns `old` with the entry's metadata. Where and how the data is stored is up to each site.
     fn apply_to(&self, bucket: &BucketRow, old: &KeyRow) -> KeyRow {
         let new = self.row.clone().unwrap_or_default();
-        let MetaRow { encryption, replication_chosen, .. } = old.meta.clone().unwrap_or_default();
-        let AttributesRow { storage_policy, erasure_coding, replicas, .. } = old.attributes.clone().unwrap_or_default();
+        let MetaRow { encryption, replication_chosen, .. } = old.metadata.meta.clone().unwrap_or_default();
+        let AttributesRow { storage_policy, erasure_coding, replicas, .. } =
+            old.metadata.attributes.clone().unwrap_or_default();
         let attributes =
-            AttributesRow { storage_policy, erasure_coding, replicas, ..new.attributes.unwrap_or_default() };
-        KeyRow {
-            etag_md5: new.etag_md5,
-            // Readers take the number of stored parts from the ETag.
-            etag_parts: if old.upload.is_empty() { new.etag_parts } else { old.etag_parts },
-            checksum: new.checksum,
-            content_type: new.content_type,
-            meta: MetaRow { encryption, replication_chosen, ..new.meta.unwrap_or_default() }.unless_empty(),
-            acl: new.acl,
-            attributes: (attributes != AttributesRow::default()).then_some(attributes),
-            modified_ms: new.modified_ms,
-            backdated_from_ms: new.backdated_from_ms,
-            deletion: new.deletion,
-            owner: if new.owner == bucket.owner { String::new() } else { new.owner },
-            implicit: new.implicit && old.is_subdirectory(),
-            lease: 0,
-            ..old.clone()
-        }
+            AttributesRow { storage_policy, erasure_coding, replicas, ..new.metadata.attributes.unwrap_or_default() };
+        let mut changed = old.clone();
+        changed.content.etag_md5 = new.content.etag_md5;
+        // Readers take the number of stored parts from the ETag.
+        changed.content.etag_parts =
+            if old.content.upload.is_empty() { new.content.etag_parts } else { old.content.etag_parts };
+        changed.content.checksum = new.content.checksum;
+        changed.metadata.content_type = new.metadata.content_type;
+        changed.metadata.meta =
+            MetaRow { encryption, replication_chosen, ..new.metadata.meta.unwrap_or_default() }.unless_empty();
+        changed.metadata.acl = new.metadata.acl;
+        changed.metadata.attributes = (attributes != AttributesRow::default()).then_some(attributes);
+        changed.metadata.modified_ms = new.metadata.modified_ms;
+        changed.metadata.backdated_from_ms = new.metadata.backdated_from_ms;
+        changed.metadata.deletion = new.metadata.deletion;
+        changed.metadata.owner = if new.metadata.owner == bucket.owner { String::new() } else { new.metadata.owner };
+        changed.identity.implicit = new.identity.implicit && old.is_subdirectory();
+        changed.identity.lease = 0;
+        changed
     }
 }
 
@@ -120,7 +122,7 @@ pub(crate) fn plan(
         return Ok(Step::Done);
     } else if wanted.path.is_empty() {
         let root = Entry { location: EntryLocation::default(), row: bucket.root() };
-        let is_equal = wanted.apply_to(bucket, &root.row).attributes == root.row.attributes;
+        let is_equal = wanted.apply_to(bucket, &root.row).metadata.attributes == root.row.metadata.attributes;
         return Ok(if is_equal { Step::Done } else { Step::Update(root) });
     }
     let Some(row) = &wanted.row else {
@@ -130,23 +132,29 @@ pub(crate) fn plan(
     let parts = Path::parse(&wanted.path)?;
     let ancestors = path::resolve_directories(view, bucket, &parts.ancestors, None)?;
     let base = rounds::find_snapshot(view, site.id, &incoming.round.base)?.map_or(0, |base| base.sequence);
-    let is_like = |old: &KeyRow| old.is_directory() == parts.is_directory && old.object_length() == row.length;
+    let is_like = |old: &KeyRow| old.is_directory() == parts.is_directory && old.object_length() == row.content.length;
     let original = find_original(view, site, &wanted.base_path, base)?.filter(|entry| is_like(&entry.row));
-    let is_in_itself = original.iter().any(|it| ancestors.iter().any(|parent| parent.id.get() == it.row.directory));
+    let is_in_itself =
+        original.iter().any(|it| ancestors.iter().any(|parent| parent.id.get() == it.row.identity.directory));
     if ancestors.len() < parts.ancestors.len() || is_in_itself {
         return Err(Error::invalid(format!("`{}` precedes its directory", wanted.path.escape_ascii())).into());
     }
     let is_wanted = |old: &KeyRow| match &original {
         Some(original) => original.row.inode() == old.inode(),
         // A directory of the base may be needed elsewhere, with its contents.
-        None if parts.is_directory => old.directory >> 16 > base,
-        None => is_like(old) && old.generation > incoming.first_attempt && old.mirrored == row.mirrored,
+        None if parts.is_directory => old.identity.directory >> 16 > base,
+        None => {
+            is_like(old)
+                && old.identity.generation > incoming.first_attempt
+                && old.origin.mirrored == row.origin.mirrored
+        }
     };
     let name = child_row_name(innermost(&ancestors), parts.last, parts.is_directory);
     Ok(match tree::find_file_or_directory(view, bucket, &wanted.path, None)? {
         Some(entry) if is_wanted(&entry.row) => {
             let (modified_ms, _) = times::time_and_child_count(view, site.id, &name, &entry.row, None)?;
-            let current = KeyRow { modified_ms, ..entry.row.clone() };
+            let mut current = entry.row.clone();
+            current.metadata.modified_ms = modified_ms;
             if wanted.apply_to(bucket, &current) == current { Step::Done } else { Step::Update(entry) }
         }
         _ if original.is_none() && !parts.is_directory && !has_data => Step::NeedsData,
@@ -180,14 +188,15 @@ pub(super) fn step(
             };
             tx.create_entry(id, &location, &wanted.apply_to(&bucket, &row))
         }
-        Step::Update(root) if wanted.path.is_empty() => {
-            tx.put_bucket(&BucketRow { root_attributes: wanted.apply_to(&bucket, &root.row).attributes, ..bucket })
-        }
+        Step::Update(root) if wanted.path.is_empty() => tx.put_bucket(&BucketRow {
+            root_attributes: wanted.apply_to(&bucket, &root.row).metadata.attributes,
+            ..bucket
+        }),
         Step::Update(Entry { location, row }) => {
             if let Some(directory) = row.directory_id() {
                 tx.usage(id, directory)?.entries_changed_ms = 0;
             }
-            tx.end_lease(id, row.lease)?;
+            tx.end_lease(id, row.identity.lease)?;
             let row = tx.supersede(id, &location.name, &row)?;
             tx.put_row(id, &location.name, &wanted.apply_to(&bucket, &row))
         }
@@ -200,11 +209,11 @@ fn new_file(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &Wanted, content: Conte
         Content::Whole(commit) => whole_file(tx, bucket, *commit)?,
         Content::Parts => uploads::join(tx, bucket, &original)?,
     };
-    if row.object_length() != original.length || wanted.is_encrypted && row.encryption().is_none() {
+    if row.object_length() != original.content.length || wanted.is_encrypted && row.encryption().is_none() {
         let path = wanted.path.escape_ascii();
         return Err(Error::invalid(format!("the copy of `{path}` has another length, or no encryption")).into());
     }
-    Ok(KeyRow { mirrored: original.mirrored, ..row })
+    Ok(KeyRow { origin: Origin { mirrored: original.origin.mirrored, ..row.origin }, ..row })
 }
 
 fn whole_file(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<KeyRow, CoreError> {
@@ -220,21 +229,24 @@ fn whole_file(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<
         Storage { bucket, replication, is_encrypted: meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) };
     let data = tx.store_data(storage, commit.holder, commit.data, commit.length, tx.stamp.sequence, commit.members)?;
     Ok(KeyRow {
-        generation: tx.stamp.sequence,
-        length: commit.length,
-        slices: data.slices,
-        inline_replicas: data.inline_copies,
-        inline_crc32c: data.inline_crc32c,
-        has_fallback: data.has_fallback,
-        replication: key::replication_number(replication),
-        meta,
+        identity: Identity { generation: tx.stamp.sequence, ..Identity::default() },
+        content: key::Content {
+            length: commit.length,
+            slices: data.slices,
+            inline_replicas: data.inline_copies,
+            inline_crc32c: data.inline_crc32c,
+            has_fallback: data.has_fallback,
+            replication: key::replication_number(replication),
+            ..key::Content::default()
+        },
+        metadata: Metadata { meta, ..Metadata::default() },
         ..KeyRow::default()
     })
 }
 
 /// Moves an entry to the staging directory, or first creates that.
 fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<(), CoreError> {
-    let directory = DirectoryId(entry.row.directory);
+    let directory = DirectoryId(entry.row.identity.directory);
     if entry.row.is_subdirectory() && tx.read_usage(site.id, directory)?.snapshots != 0 {
         return site.refuse(format_args!("cannot replace `{}` before its snapshots are deleted", path.escape_ascii()));
     }
@@ -242,17 +254,19 @@ fn displace(tx: &mut Tx<'_>, site: &Site, entry: &Entry, path: &[u8]) -> Result<
     let Some(row) = key::get(tx.view, site.id, &name)? else {
         // The stored mode 1 is 000.
         let attributes = Some(AttributesRow { mode: 1, ..AttributesRow::default() });
-        let row = KeyRow { attributes, acl: Vec::new(), ..tx.new_directory(&site.bucket, (&[], b""), None)? };
+        let mut row = tx.new_directory(&site.bucket, (&[], b""), None)?;
+        row.metadata.attributes = attributes;
+        row.metadata.acl = Vec::new();
         return tx.create_entry(site.id, &EntryLocation { name, ancestors: Vec::new() }, &row);
     };
-    let staging = Arc::new(Directory { id: DirectoryId(row.directory), name, row });
+    let staging = Arc::new(Directory { id: DirectoryId(row.identity.directory), name, row });
     let name = child_row_name(staging.id, entry.row.inode().to_string().as_bytes(), entry.row.is_subdirectory());
     tx.move_entry(site.id, entry, EntryLocation { name, ancestors: vec![staging] }, Arrival::default())
 }
 
 pub(super) fn delete_displaced(tx: &mut Tx<'_>, site: &Site) -> Result<(), CoreError> {
     let Some(staging) = path::find(tx.view, &site.bucket, STAGING, None)? else { return Ok(()) };
-    let directory = DirectoryId(staging.row.directory);
+    let directory = DirectoryId(staging.row.identity.directory);
     let contents = *tx.usage(site.id, directory)?;
     if !contents.is_empty() {
         tx.update_usage(site.id, &[], |usage| usage.subtract(&contents))?;

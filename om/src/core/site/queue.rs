@@ -108,7 +108,7 @@ impl Tx<'_> {
             if !role.has_rules {
                 // A destination that also takes ordinary writes.
                 if role.is_paired && role.receives() && table == key::TABLE && !self.is_expiry {
-                    let was_copy = key::get(self.view, id, &row_key[8..])?.is_some_and(|row| row.is_replica);
+                    let was_copy = key::get(self.view, id, &row_key[8..])?.is_some_and(|row| row.origin.is_replica);
                     changed_copies.extend(was_copy.then_some(id));
                 }
                 continue;
@@ -120,7 +120,7 @@ impl Tx<'_> {
                         self.check_mirrored(&row)?;
                         continue;
                     }
-                    (row_key.slice(8..), row.generation)
+                    (row_key.slice(8..), row.identity.generation)
                 }
                 // A version that has just become noncurrent is otherwise unchanged.
                 Some(value) => match decode::<VersionRow>(table, value)?.removed == self.stamp.sequence {
@@ -170,7 +170,7 @@ impl Tx<'_> {
 
     /// Refuses a new file that no round could ever copy.
     fn check_mirrored(&self, row: &KeyRow) -> Result<(), Error> {
-        if row.generation == self.stamp.sequence && row.encryption().is_some_and(|it| it.kind == SSE_C) {
+        if row.identity.generation == self.stamp.sequence && row.encryption().is_some_and(|it| it.kind == SSE_C) {
             let text = "a mirrored bucket takes no objects with SSE-C, because only their users can read them";
             return Err(Error::new(ErrorCode::InvalidBucketState, text));
         }
@@ -286,7 +286,7 @@ fn oldest_from(view: &dyn Read, id: BucketId, name: &[u8], generation: u64) -> R
     let rows = view.scan(version::TABLE, Bound::Included(&newest), Bound::Included(&bound), Direction::Reverse)?;
     match version::visible(rows).next() {
         Some(found) => Ok(found?.row),
-        None => Ok(key::get(view, id, name)?.filter(|row| row.generation >= generation)),
+        None => Ok(key::get(view, id, name)?.filter(|row| row.identity.generation >= generation)),
     }
 }
 
@@ -329,7 +329,7 @@ fn progress(view: &dyn Read, bucket: &BucketRow, name: &[u8], row: &KeyRow) -> R
     if site::get(view, id)?.scan_cursor.is_some_and(|cursor| name > &cursor[..]) {
         return Ok((CopyStatus::Pending, false));
     }
-    let covers = |work: &WorkRow| work.generation <= row.generation || work.generation == NO_CHANGE;
+    let covers = |work: &WorkRow| work.generation <= row.identity.generation || work.generation == NO_CHANGE;
     let Some(work) = site::work_on(view, id, name)?.filter(covers) else { return Ok((CopyStatus::Completed, false)) };
     let kept = &work.kept_versions;
     Ok(match work.lane() {
@@ -349,7 +349,7 @@ pub(crate) fn copy_status(
     name: &[u8],
     row: &KeyRow,
 ) -> Result<CopyStatus, CoreError> {
-    Ok(if row.is_replica { CopyStatus::Replica } else { progress(view, bucket, name, row)?.0 })
+    Ok(if row.origin.is_replica { CopyStatus::Replica } else { progress(view, bucket, name, row)?.0 })
 }
 
 /// Returns whether the destination has had a version.
@@ -364,7 +364,7 @@ pub(crate) fn sample(view: &NamespaceView<'_>, site: &Site) -> Result<Option<(By
         let Some((name, row)) = keys.next()? else { break };
         // The row of a key with an earlier version that is being erased does not cover the current one.
         if site::work_on(view, site.id, &name)?.is_none() && is_sent(view, &site.bucket, &name, &row)? {
-            return Ok(Some((name, row.generation)));
+            return Ok(Some((name, row.identity.generation)));
         }
     }
     Ok(None)

@@ -66,7 +66,7 @@ fn a_version_is_completed_only_once_the_destination_has_its_latest_state() {
                         let history = versions.iter().rev().filter(|(key, _)| *key == work.key && !is_failed);
                         let changed =
                             history.skip_while(|(_, row)| VersionId::of(row).to_string() != work.oldest_version);
-                        copies.extend(changed.map(|(_, row)| (row.generation, row.meta.clone())));
+                        copies.extend(changed.map(|(_, row)| (row.identity.generation, row.metadata.meta.clone())));
                         running.push(result(work, is_failed));
                     }
                 }
@@ -79,11 +79,11 @@ fn a_version_is_completed_only_once_the_destination_has_its_latest_state() {
                     let (address, key, version) = (data(), name(&key), Some(VersionId::of(&row)));
                     let outcome =
                         site.run(Command::SetMeta(SetMeta { address, key, version, if_generation: 0, change }));
-                    assert_eq!(outcome.is_ok(), row.length != 0, "only a marker has no tags");
+                    assert_eq!(outcome.is_ok(), row.content.length != 0, "only a marker has no tags");
                 }
             }
             for ((key, row), status) in site.versions().into_iter().zip(site.copy_statuses()) {
-                let is_sent = copies.get(&row.generation) == Some(&row.meta);
+                let is_sent = copies.get(&row.identity.generation) == Some(&row.metadata.meta);
                 let may_expire = !queue::is_unsent(&site.core.store, &site.site().bucket, &key, &row).unwrap();
                 assert!(is_sent || status != CopyStatus::Completed && !may_expire, "seed {seed}, step {step}");
             }
@@ -213,7 +213,7 @@ fn users_change_neither_the_time_of_a_version_nor_the_data_of_a_replica() {
     assert_eq!(site.run(Command::SetAttributes(crate::prepare::convert::attributes(set).unwrap())), REFUSED);
     site.demote(false).unwrap();
     let (row, (blocks, grants)) = (site.versions().remove(0).1, Default::default());
-    let (holder, generation, replication) = (client(0), row.generation, row.replication());
+    let (holder, generation, replication) = (client(0), row.identity.generation, row.replication());
     let rewrite = RewriteKey { holder, address: data(), key: name(b"k"), generation, replication, blocks, grants };
     let caller = Caller { user: "alice".into(), ..Caller::default() };
     assert_eq!(site.run(CommandRequest { caller, ..Command::RewriteKey(rewrite).into() }), REFUSED);

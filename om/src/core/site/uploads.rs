@@ -88,21 +88,21 @@ pub(super) fn add_part(tx: &mut Tx<'_>, site: &Site, attempt: u64, commit: Commi
 /// counts them.
 pub(super) fn join(tx: &mut Tx<'_>, bucket: &BucketRow, wanted: &KeyRow) -> Result<KeyRow, CoreError> {
     let bucket_id = BucketId(bucket.id);
-    let key = key(wanted.mirrored, wanted.length)?;
+    let key = key(wanted.origin.mirrored, wanted.content.length)?;
     let missing = || Error::new(ErrorCode::UploadNotFound, "the mirror has discarded the parts of the file");
     let id = find(tx.view, bucket_id, &key)?.ok_or_else(missing)?;
     let upload = upload::get(tx.view, bucket_id, key.as_bytes(), id)?.ok_or_else(missing)?;
     let used = parts(tx.view, bucket_id, id)?;
-    if ![0, used.len()].contains(&(wanted.etag_parts as usize)) {
-        let text = format!("the file has {} parts, but {} have arrived", wanted.etag_parts, used.len());
+    if ![0, used.len()].contains(&(wanted.content.etag_parts as usize)) {
+        let text = format!("the file has {} parts, but {} have arrived", wanted.content.etag_parts, used.len());
         return Err(Error::invalid(text).into());
     }
     let segment = |(_, part): &(u16, PartRow)| SegmentRow { length: part.object_length(), salt: part.salt.clone() };
     let segments = used.iter().map(segment).collect();
     let mut row = multipart::assemble(tx, bucket, (&key, id), upload, Parts { used, unused: Vec::new() })?;
-    if wanted.etag_parts == 0 {
-        row.etag_parts = 0;
-        encryption::set_segments(&mut row.meta, segments);
+    if wanted.content.etag_parts == 0 {
+        row.content.etag_parts = 0;
+        encryption::set_segments(&mut row.metadata.meta, segments);
     }
     Ok(row)
 }

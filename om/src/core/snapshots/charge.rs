@@ -34,7 +34,9 @@ const DELETED_SNAPSHOT: u64 = u64::MAX;
 
 /// Returns the lineage of a row's first block, if it has blocks.
 fn first_lineage(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> ozone_kvstore::Result<Option<Lineage>> {
-    let Some(upload) = row.upload_id()? else { return Ok(row.slices.first().map(|slice| Lineage::of(bucket, slice))) };
+    let Some(upload) = row.upload_id()? else {
+        return Ok(row.content.slices.first().map(|slice| Lineage::of(bucket, slice)));
+    };
     let first = view.scan_prefix(part::TABLE, &part::prefix(bucket, upload), Bound::Unbounded)?.next();
     let part = first.map(|entry| decode::<PartRow>(part::TABLE, entry?.1)).transpose()?;
     Ok(part.and_then(|part| part.slices.first().map(|slice| Lineage::of(bucket, slice))))
@@ -51,7 +53,7 @@ pub(in crate::core) fn of_row(
     let shared =
         first_lineage(view, bucket, row)?.map(|lineage| crate::tables::shared::get(view, lineage)).transpose()?;
     let mut uncharged = shared.iter().flat_map(SharedRow::uncharged);
-    let own = uncharged.find(|(owner, _)| (owner.generation, owner.snapshot) == (row.generation, sequence));
+    let own = uncharged.find(|(owner, _)| (owner.generation, owner.snapshot) == (row.identity.generation, sequence));
     Ok(row.replicated_bytes() - own.map_or(0, |(_, bytes)| bytes))
 }
 
@@ -65,7 +67,8 @@ fn charged_owner(
     let [from, to] = [source.since(), u64::MAX].map(|sequence| snapshot::move_key(bucket, source.inode(), sequence));
     let moves = view.scan(snapshot::MOVES, Bound::Excluded(&from), Bound::Excluded(&to), Direction::Forward)?;
     let later_names = moves.take(MOVES_MAX).map(|entry| decode::<MoveRow>(snapshot::MOVES, entry?.1).map(|it| it.to));
-    let is_owner = |row: &KeyRow| (row.generation, row.data_since()) == (source.generation, source.data_since());
+    let is_owner =
+        |row: &KeyRow| (row.identity.generation, row.data_since()) == (source.identity.generation, source.data_since());
     for name in [Ok(Bytes::copy_from_slice(name))].into_iter().chain(later_names) {
         let name = name?;
         if let Some(row) = key::get(view, bucket, &name)?.filter(is_owner) {
@@ -161,7 +164,7 @@ impl Tx<'_> {
             let length = blocks.take_while(|(one, other)| one.0 == other.0).map(|(one, _)| one.1.length).sum();
             let bytes = row.replication().stored(length);
             new.extend((bytes != 0).then_some(OwnerRow {
-                generation: row.generation,
+                generation: row.identity.generation,
                 content,
                 bytes,
                 directory,
@@ -187,7 +190,9 @@ impl Tx<'_> {
         holder: Option<Holder>,
     ) -> Result<(), CoreError> {
         self.change_owners(bucket, (row, file), |owners| {
-            let Some(index) = owners.iter().position(|owner| owner.generation == row.generation) else { return };
+            let Some(index) = owners.iter().position(|owner| owner.generation == row.identity.generation) else {
+                return;
+            };
             match holder {
                 Some(Holder::Directory(directory, snapshot)) => {
                     owners[index] = OwnerRow { directory: directory.get(), snapshot, ..owners[index] };
@@ -205,7 +210,7 @@ impl Tx<'_> {
         bytes: u64,
     ) -> Result<(), CoreError> {
         self.change_owners(bucket, (row, Some(name)), |owners| {
-            for owner in owners.iter_mut().filter(|owner| owner.generation == row.generation) {
+            for owner in owners.iter_mut().filter(|owner| owner.generation == row.identity.generation) {
                 owner.bytes = owner.bytes.min(bytes);
             }
             owners.retain(|owner| owner.bytes != 0);

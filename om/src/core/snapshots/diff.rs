@@ -119,12 +119,12 @@ fn find_subdirectory(
     interval: Interval,
     permissions: Option<&Permissions<'_>>,
 ) -> Result<DirectoryId, CoreError> {
-    let directory = match find_file_or_directory(view, bucket, path.as_bytes(), None)?.map(|entry| entry.row.directory)
-    {
-        None => return Err(Error::new(ErrorCode::KeyNotFound, format!("`{path}` does not exist")).into()),
-        Some(0) => return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is not a directory")).into()),
-        Some(id) => DirectoryId(id),
-    };
+    let directory =
+        match find_file_or_directory(view, bucket, path.as_bytes(), None)?.map(|entry| entry.row.identity.directory) {
+            None => return Err(Error::new(ErrorCode::KeyNotFound, format!("`{path}` does not exist")).into()),
+            Some(0) => return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is not a directory")).into()),
+            Some(id) => DirectoryId(id),
+        };
     for sequence in [interval.from, interval.to] {
         let Some(ancestry) = Ancestry::at(view, interval.bucket, directory, sequence)? else { continue };
         if ancestry.ids().all(|id| id != root) {
@@ -348,7 +348,7 @@ impl Diff<'_> {
     /// Finds the file or directory of `row` on the other side, where it does not have the same name.
     fn find_at(&mut self, row: &KeyRow, sequence: u64) -> Result<Option<Side>, CoreError> {
         let bucket = self.interval.bucket;
-        let name = match row.directory {
+        let name = match row.identity.directory {
             0 => self.moves.name_at(row.inode(), sequence)?,
             directory => past::directory_at(self.view, bucket, DirectoryId(directory), sequence)?,
         };
@@ -423,39 +423,38 @@ impl Diff<'_> {
 /// Clears the fields whose change is not a modification. They include the place, the class and the encryption in which
 /// the data is stored, because every change of the data itself also changes `generation` or `appended`.
 pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
-    let mut meta = MetaRow { replication_chosen: 0, encryption: None, ..row.meta.clone().unwrap_or_default() };
+    let mut meta = MetaRow { replication_chosen: 0, encryption: None, ..row.metadata.meta.clone().unwrap_or_default() };
     meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
-    KeyRow {
-        meta: Some(meta),
-        length: row.object_length(),
-        replication: 0,
-        slices: Vec::new(),
-        spilled_slices: 0,
-        upload: Bytes::new(),
-        inline_replicas: 0,
-        inline_crc32c: None,
-        has_fallback: false,
-        target_replication: 0,
-        since: 0,
-        rewritten: 0,
-        replaced_by_user: 0,
-        has_unverified_data: false,
-        current_from_ms: 0,
-        current_until_ms: 0,
-        implicit: false,
-        lease: 0,
-        last_lease: 0,
-        last_concat: 0,
-        snapshot_slice_bound: 0,
-        renamed_by: 0,
-        foreign_id: String::new(),
-        copied_key_crc32c: None,
-        deletion: None,
-        skip_to: None,
-        expiry_day: 0,
-        entries_changed_ms: 0,
-        child_count: None,
-        properties: None,
-        ..row.clone()
-    }
+    let mut changed = row.clone();
+    changed.metadata.meta = Some(meta);
+    changed.content.length = row.object_length();
+    changed.content.replication = 0;
+    changed.content.slices = Vec::new();
+    changed.content.spilled_slices = 0;
+    changed.content.upload = Bytes::new();
+    changed.content.inline_replicas = 0;
+    changed.content.inline_crc32c = None;
+    changed.content.has_fallback = false;
+    changed.content.target_replication = 0;
+    changed.identity.since = 0;
+    changed.content.rewritten = 0;
+    changed.content.replaced_by_user = 0;
+    changed.content.has_unverified_data = false;
+    changed.identity.current_from_ms = 0;
+    changed.identity.current_until_ms = 0;
+    changed.identity.implicit = false;
+    changed.identity.lease = 0;
+    changed.identity.last_lease = 0;
+    changed.content.last_concat = 0;
+    changed.content.snapshot_slice_bound = 0;
+    changed.identity.renamed_by = 0;
+    changed.origin.foreign_id = String::new();
+    changed.origin.copied_key_crc32c = None;
+    changed.metadata.deletion = None;
+    changed.identity.skip_to = None;
+    changed.identity.expiry_day = 0;
+    changed.metadata.entries_changed_ms = 0;
+    changed.metadata.child_count = None;
+    changed.metadata.properties = None;
+    changed
 }

@@ -18,7 +18,7 @@ use super::{skip_pointer, undo};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Content, Identity, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
 use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
@@ -213,7 +213,11 @@ impl Tx<'_> {
     /// Snapshot diffs do not report this.
     pub fn preserve_directory(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         self.preserve_row(bucket, name, row, Fate::Superseded, 0, true)?;
-        self.write_row(bucket, name, &KeyRow { since: self.stamp.sequence, ..row.clone() })
+        self.write_row(bucket, name, &{
+            let mut changed = row.clone();
+            changed.identity.since = self.stamp.sequence;
+            changed
+        })
     }
 
     /// Stores a key row without recording the change in the journal. Every write of a key row must end here, because
@@ -223,9 +227,17 @@ impl Tx<'_> {
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
         // Any pointer already in the row was computed for another name or an older snapshot.
         let current_from_ms = self.period_start(bucket, name, row)?;
-        let value = match (&row.skip_to, row.current_from_ms, row.current_until_ms) == (&skip_to, current_from_ms, 0) {
+        let value = match (&row.identity.skip_to, row.identity.current_from_ms, row.identity.current_until_ms)
+            == (&skip_to, current_from_ms, 0)
+        {
             true => encode(row),
-            false => encode(&KeyRow { skip_to, current_from_ms, current_until_ms: 0, ..row.clone() }),
+            false => encode(&{
+                let mut changed = row.clone();
+                changed.identity.skip_to = skip_to;
+                changed.identity.current_from_ms = current_from_ms;
+                changed.identity.current_until_ms = 0;
+                changed
+            }),
         };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         self.note_key(bucket, row)?;
@@ -254,7 +266,7 @@ impl Tx<'_> {
         (name, row): (&[u8], &KeyRow),
         removal: Removal,
     ) -> Result<(), CoreError> {
-        self.end_lease(bucket, row.lease)?;
+        self.end_lease(bucket, row.identity.lease)?;
         let Some(holder) = self.holder(bucket, name, row, removal.removed)? else {
             self.move_charge(bucket, (row, (removal.removed == 0).then_some(name)), None)?;
             self.free_content(bucket, row, removal.not_before_ms)?;
@@ -277,7 +289,10 @@ impl Tx<'_> {
         }
         Ok(match in_snapshot {
             true => {
-                KeyRow { since: self.stamp.sequence, snapshot_slice_bound: row.slices.len() as u32 + 1, ..row.clone() }
+                let mut changed = row.clone();
+                changed.identity.since = self.stamp.sequence;
+                changed.content.snapshot_slice_bound = row.content.slices.len() as u32 + 1;
+                changed
             }
             false => row.clone(),
         })
@@ -292,16 +307,16 @@ impl Tx<'_> {
         row: &KeyRow,
         count: usize,
     ) -> Result<KeyRow, CoreError> {
-        if count == 0 || row.slices.is_empty() {
+        if count == 0 || row.content.slices.is_empty() {
             return self.supersede(bucket, name, row);
         }
         let mut shortened = row.clone();
         let replaced = shortened.remove_last_blocks(count)?;
         self.shorten_charge(bucket, (name, row), shortened.replicated_bytes())?;
         let snapshot = self.last_snapshot(bucket)?;
-        let snapshot_slice_bound = shortened.slices.len() as u32 + 1;
-        let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.snapshot_slice_bound);
-        if snapshot < row.since() && (snapshot < row.generation || is_newer_than_snapshots) {
+        let snapshot_slice_bound = shortened.content.slices.len() as u32 + 1;
+        let is_newer_than_snapshots = (1..=snapshot_slice_bound).contains(&row.content.snapshot_slice_bound);
+        if snapshot < row.since() && (snapshot < row.identity.generation || is_newer_than_snapshots) {
             self.free_slices(bucket, &replaced, row)?;
             return Ok(shortened);
         }
@@ -311,7 +326,12 @@ impl Tx<'_> {
         };
         // The row is preserved even if only its predecessors are visible, because they share its blocks.
         let past = PastRow {
-            row: Some(KeyRow { lease: 0, skip_to: None, ..row.clone() }),
+            row: Some({
+                let mut changed = row.clone();
+                changed.identity.lease = 0;
+                changed.identity.skip_to = None;
+                changed
+            }),
             removed: self.stamp.sequence,
             shares_data: true,
             replaced_slices: replaced.len() as u32,
@@ -321,7 +341,11 @@ impl Tx<'_> {
             self.usage(bucket, DirectoryId::ROOT)?.add_retained(&owned);
             self.hold(bucket, holder, (name, row.since()), &owned, true)?;
         }
-        Ok(KeyRow { since: self.stamp.sequence, snapshot_slice_bound, ..shortened })
+        Ok(KeyRow {
+            identity: Identity { since: self.stamp.sequence, ..shortened.identity },
+            content: Content { snapshot_slice_bound, ..shortened.content },
+            ..shortened
+        })
     }
 
     /// Preserves a row that is becoming a noncurrent version, if it is visible in a snapshot. The version keeps the
@@ -348,13 +372,19 @@ impl Tx<'_> {
         // A noncurrent version's tags may have changed since the snapshot, so a row that is already preserved takes
         // precedence.
         let already_preserved = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
-        let mut preserved = already_preserved.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
+        let mut preserved = already_preserved.unwrap_or_else(|| {
+            let mut changed = row.clone();
+            changed.identity.lease = 0;
+            changed.identity.skip_to = None;
+            changed
+        });
         if let Some(directory) = row.directory_id() {
             let used = usage::get(self.view, bucket, directory)?;
-            preserved.entries_changed_ms = used.entries_changed_ms;
-            preserved.child_count = used.child_count();
+            preserved.metadata.entries_changed_ms = used.entries_changed_ms;
+            preserved.metadata.child_count = used.child_count();
             if crate::migrate::records_properties(self.stamp.layout) {
-                preserved.properties = Some(Box::new(past::PropertiesRow::read(self.view, bucket, directory, &used)?));
+                preserved.metadata.properties =
+                    Some(Box::new(past::PropertiesRow::read(self.view, bucket, directory, &used)?));
             }
             self.preserved_directories.insert((bucket, directory));
         }
@@ -379,7 +409,7 @@ impl Tx<'_> {
         if removed == 0 {
             self.changed_directories.insert(bucket);
         }
-        let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
+        let key = past::directory_key(bucket, DirectoryId(row.identity.directory), row.since());
         if !in_snapshot {
             self.batch.delete(past::DIRECTORIES, key);
             return Ok(());
@@ -485,7 +515,10 @@ mod tests {
     #[test]
     fn corrupt_directory_location_fails_the_command() {
         let fixture = CoreFixture::new(1);
-        let (bucket, row) = (BucketId(1), KeyRow { directory: 7, generation: 3, ..KeyRow::default() });
+        let (bucket, row) = (
+            BucketId(1),
+            KeyRow { identity: Identity { directory: 7, generation: 3, ..Identity::default() }, ..KeyRow::default() },
+        );
         let stamp = Stamp { now_ms: 1, previous_ms: 0, term: 1, sequence: 9, layout: tables::LAYOUT };
         let remove = || {
             let view = fixture.view();
@@ -495,7 +528,7 @@ mod tests {
         assert!(remove().is_ok(), "a missing location is not an error");
 
         let mut rows = Batch::new();
-        let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
+        let key = past::directory_key(bucket, DirectoryId(row.identity.directory), row.since());
         rows.put(past::DIRECTORIES, key, Bytes::from_static(b"\xff"));
         fixture.store.write(&rows).unwrap();
         assert!(matches!(remove(), Err(CoreError::Store(_))));

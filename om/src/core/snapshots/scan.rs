@@ -141,7 +141,7 @@ impl<'a> SnapshotScan<'a> {
         if row.since() <= self.snapshot {
             return Ok(Some(row));
         }
-        if let (Some(to), Some(next)) = (row.skip_to, self.current.name())
+        if let (Some(to), Some(next)) = (row.identity.skip_to, self.current.name())
             && (to.is_empty() || *next < to)
         {
             self.seek_current((!to.is_empty()).then_some(&to[..]))?;

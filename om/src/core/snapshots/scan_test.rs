@@ -120,7 +120,15 @@ impl SnapshotTest {
         let (store, mut batch) = (&self.fixture.store, Batch::new());
         for entry in store.scan(key::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap() {
             let (row_key, value) = entry.unwrap();
-            batch.put(key::TABLE, row_key, encode(&KeyRow { skip_to: None, ..decode(key::TABLE, value).unwrap() }));
+            batch.put(
+                key::TABLE,
+                row_key,
+                encode(&{
+                    let mut changed: KeyRow = decode(key::TABLE, value).unwrap();
+                    changed.identity.skip_to = None;
+                    changed
+                }),
+            );
         }
         store.write(&batch).unwrap();
     }

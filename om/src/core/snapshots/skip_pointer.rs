@@ -42,8 +42,8 @@ pub(super) fn pointer(
             return Ok(Some(row_key.slice(8..)));
         }
         // This row was written after the snapshot, so its pointer holds for the snapshot.
-        if row.skip_to.is_some() {
-            return Ok(row.skip_to);
+        if row.identity.skip_to.is_some() {
+            return Ok(row.identity.skip_to);
         }
     }
     Ok(Some(Bytes::new()))
@@ -56,7 +56,7 @@ pub(in crate::core) fn check(view: &dyn Read) -> ozone_kvstore::Result<Vec<Strin
     for entry in view.scan_prefix(key::TABLE, b"", Bound::Unbounded)? {
         let (row_key, value) = entry?;
         let row: KeyRow = decode(key::TABLE, value)?;
-        let Some(to) = &row.skip_to else { continue };
+        let Some(to) = &row.identity.skip_to else { continue };
         let bucket = BucketId(crate::tables::split_u64(key::TABLE, &row_key)?.0);
         let snapshot = crate::tables::snapshot::latest_before(view, bucket, row.since())?;
         for later in view.scan_prefix(key::TABLE, &key::key(bucket, b""), Bound::Excluded(&row_key))? {

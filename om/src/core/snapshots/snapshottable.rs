@@ -26,7 +26,7 @@ use crate::core::transaction::{Tx, find_bucket};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::corrupt;
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, Metadata};
 use crate::tables::past;
 use crate::tables::snapshot::{SNAPSHOTTABLE, Scope, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
@@ -54,7 +54,7 @@ impl Snapshottable {
         }
         let found = find_file_or_directory(view, bucket, path, None)?.filter(|entry| entry.row.is_subdirectory());
         let Some(Entry { location: EntryLocation { name, ancestors }, row }) = found else { return Ok(None) };
-        let scope = Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.directory) };
+        let scope = Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.identity.directory) };
         Ok(scope.is_snapshottable(view)?.then_some(Self { scope, row, name, ancestors }))
     }
 
@@ -126,12 +126,15 @@ impl Snapshottable {
         let Scope { bucket, directory } = self.scope;
         let SnapshotRow { sequence, created_ms, root_attributes, .. } = snapshot;
         if directory == DirectoryId::ROOT {
-            return Ok(KeyRow { modified_ms: created_ms, attributes: root_attributes, ..KeyRow::default() });
+            return Ok(KeyRow {
+                metadata: Metadata { modified_ms: created_ms, attributes: root_attributes, ..Metadata::default() },
+                ..KeyRow::default()
+            });
         }
         let missing = || corrupt(past::DIRECTORIES, format_args!("snapshot {sequence} lacks its directory"));
         let name = past::directory_at(view, bucket, directory, sequence)?.ok_or_else(missing)?;
         let row = row_at(view, bucket, &name, Some(sequence))?.ok_or_else(missing)?;
-        Ok(KeyRow { modified_ms: created_ms, ..row })
+        Ok(KeyRow { metadata: Metadata { modified_ms: created_ms, ..row.metadata }, ..row })
     }
 }
 
@@ -179,7 +182,7 @@ impl Tx<'_> {
 
     /// Rejects the deletion of a directory if the directory or one of its descendants has snapshots.
     pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), CoreError> {
-        if row.is_subdirectory() && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
+        if row.is_subdirectory() && self.usage(bucket, DirectoryId(row.identity.directory))?.snapshots != 0 {
             let text = "the directory or one of its subdirectories has snapshots; delete them first";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
         }

@@ -76,7 +76,7 @@ fn listing(fixture: &CoreFixture, bucket: &str) -> Vec<(String, u64)> {
     let view = fixture.view();
     let mut walk = Walk::from(&view, &find_bucket(&view, &at(bucket)).unwrap(), Bound::Unbounded, None).unwrap();
     let keys = std::iter::from_fn(|| walk.next().unwrap()).filter(|(_, row)| !row.is_subdirectory());
-    keys.map(|(path, row)| (text(&path), row.length)).collect()
+    keys.map(|(path, row)| (text(&path), row.content.length)).collect()
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -159,7 +159,7 @@ fn find_node(view: &NamespaceView<'_>, bucket: &BucketRow, prefix: &[u8]) -> Res
         let text = format!("directory `{}` does not exist", String::from_utf8_lossy(prefix));
         Error::new(ErrorCode::DirectoryNotFound, text)
     })?;
-    Ok(Node::Directory(DirectoryId(entry.row.directory)))
+    Ok(Node::Directory(DirectoryId(entry.row.identity.directory)))
 }
 
 impl Reader<'_> {

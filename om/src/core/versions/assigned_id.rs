@@ -43,7 +43,7 @@ pub(super) fn find_noncurrent(
 ) -> Result<Option<VersionRow>, CoreError> {
     for candidate in candidates(view, bucket, name, id)? {
         let candidate = candidate?;
-        if candidate.row.as_ref().is_some_and(|row| row.assigned_id == Some(id)) {
+        if candidate.row.as_ref().is_some_and(|row| row.identity.assigned_id == Some(id)) {
             return Ok(Some(candidate));
         }
     }
@@ -61,10 +61,13 @@ pub(crate) fn is_available(
     if bucket.versioning() != Versioning::Enabled || id.after >= generation {
         return Ok(false);
     }
-    let mut concurrent: Vec<_> =
-        current.filter(|row| row.generation > id.after).map(|row| row.assigned_id).into_iter().collect();
+    let mut concurrent: Vec<_> = current
+        .filter(|row| row.identity.generation > id.after)
+        .map(|row| row.identity.assigned_id)
+        .into_iter()
+        .collect();
     for candidate in candidates(view, BucketId(bucket.id), name, id)? {
-        concurrent.push(candidate?.into_row().assigned_id);
+        concurrent.push(candidate?.into_row().identity.assigned_id);
     }
     Ok(concurrent.len() < SCAN_MAX && !concurrent.contains(&Some(id)))
 }

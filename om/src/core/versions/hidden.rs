@@ -19,7 +19,7 @@ use crate::core::site::queue;
 use crate::core::site::roles::Writer;
 use crate::core::transaction::{Tx, find_bucket};
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::KeyRow;
+use crate::tables::key::{Identity, KeyRow, Origin};
 use crate::tables::version::{self as table, AssignedId, VersionId, VersionRow};
 use crate::tables::{encode, past};
 
@@ -46,7 +46,7 @@ impl Tx<'_> {
             true => queue::is_sent(self.view, bucket, name, &row)?,
             false => role.is_replica && row.is_copy(),
         };
-        if !row.is_replica && !source_had_it {
+        if !row.origin.is_replica && !source_had_it {
             let text = format!("version `{id}` of `{key}` stays, because the other site has never had it");
             return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
         }
@@ -62,9 +62,10 @@ impl Tx<'_> {
     fn hide(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), CoreError> {
         let removed = version.removed;
         let old = version.into_row();
-        let hidden = KeyRow { hidden_ms: self.stamp.now_ms.max(1), ..old.clone() };
+        let mut hidden = old.clone();
+        hidden.origin.hidden_ms = self.stamp.now_ms.max(1);
         // A key finds its `null` version through its latest one, which it may now lack.
-        let hidden = if old.versioned { hidden } else { self.with_own_id(hidden) };
+        let hidden = if old.identity.versioned { hidden } else { self.with_own_id(hidden) };
         if removed != u64::MAX {
             let usage = self.usage(bucket, DirectoryId::ROOT)?;
             usage.subtract_version(&old);
@@ -89,13 +90,19 @@ impl Tx<'_> {
     }
 
     fn with_own_id(&self, row: KeyRow) -> KeyRow {
-        let id =
-            AssignedId { after: row.generation - 1, random: self.stamp.now_ms ^ self.stamp.sequence.reverse_bits() };
-        KeyRow { foreign_id: String::new(), versioned: true, assigned_id: Some(id), ..row }
+        let id = AssignedId {
+            after: row.identity.generation - 1,
+            random: self.stamp.now_ms ^ self.stamp.sequence.reverse_bits(),
+        };
+        KeyRow {
+            identity: Identity { versioned: true, assigned_id: Some(id), ..row.identity },
+            origin: Origin { foreign_id: String::new(), ..row.origin },
+            ..row
+        }
     }
 
     fn replace_version(&mut self, bucket: BucketId, name: &[u8], row: KeyRow, removed: u64) {
-        let key = past::key(bucket, name, row.generation);
+        let key = past::key(bucket, name, row.identity.generation);
         self.batch.put(table::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
     }
 

@@ -85,13 +85,13 @@ fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
 
 /// Returns whether a legal hold or a retention period protects a version at the confirmed time `now_ms`.
 pub(crate) fn is_locked(row: &KeyRow, now_ms: u64) -> bool {
-    let lock = row.meta.as_ref().and_then(|meta| meta.lock.as_ref());
+    let lock = row.metadata.meta.as_ref().and_then(|meta| meta.lock.as_ref());
     lock.is_some_and(|lock| lock.legal_hold == Some(true) || is_retained(lock, now_ms, false))
 }
 
 /// Checks that neither a legal hold nor a retention period prevents deleting a version.
 pub(crate) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<(), Error> {
-    let Some(lock) = row.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
+    let Some(lock) = row.metadata.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
     let text = match (lock.legal_hold == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
         (false, false) => return Ok(()),
         (true, _) => "the version is under legal hold".to_owned(),

@@ -14,7 +14,7 @@ use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::migrate::records_periods;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::{self, KeyRow, MetaRow};
+use crate::tables::key::{self, Content, Identity, KeyRow, MetaRow, Metadata};
 use crate::tables::period::{self, Era, HistoryRow, PeriodRow};
 use crate::tables::{encode, past, split_u64};
 
@@ -28,30 +28,40 @@ pub(crate) type Recorded = BTreeMap<BucketId, BTreeSet<(u64, Bytes)>>;
 /// not part of that.
 pub(crate) fn described(row: &KeyRow) -> KeyRow {
     let MetaRow { mut headers, user, tags, s3_acl, owned_by_bucket_owner, lock, encryption: _, replication_chosen: _ } =
-        row.meta.clone().unwrap_or_default();
+        row.metadata.meta.clone().unwrap_or_default();
     headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
     KeyRow {
-        generation: row.generation,
-        appended: row.appended,
-        restored_from: row.restored_from,
-        replaced_by_user: row.replaced_by_user,
-        content_type: row.content_type,
-        meta: MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, lock, ..MetaRow::default() }.unless_empty(),
-        owner: row.owner.clone(),
-        acl: row.acl.clone(),
-        attributes: row.attributes.clone(),
+        identity: Identity { generation: row.identity.generation, ..Identity::default() },
+        content: Content {
+            appended: row.content.appended,
+            restored_from: row.content.restored_from,
+            replaced_by_user: row.content.replaced_by_user,
+            ..Content::default()
+        },
+        metadata: Metadata {
+            content_type: row.metadata.content_type,
+            meta: MetaRow { headers, user, tags, s3_acl, owned_by_bucket_owner, lock, ..MetaRow::default() }
+                .unless_empty(),
+            owner: row.metadata.owner.clone(),
+            acl: row.metadata.acl.clone(),
+            attributes: row.metadata.attributes.clone(),
+            ..Metadata::default()
+        },
         ..KeyRow::default()
     }
 }
 
 /// Returns the version `stored` with the metadata that it had in the period `recorded`.
 pub(crate) fn as_described(stored: KeyRow, recorded: &KeyRow) -> KeyRow {
-    let KeyRow { content_type, meta, owner, acl, attributes, .. } = recorded.clone();
-    let MetaRow { headers, encryption, replication_chosen, .. } = stored.meta.clone().unwrap_or_default();
+    let KeyRow { metadata: Metadata { content_type, meta, owner, acl, attributes, .. }, .. } = recorded.clone();
+    let MetaRow { headers, encryption, replication_chosen, .. } = stored.metadata.meta.clone().unwrap_or_default();
     let mut meta = MetaRow { encryption, replication_chosen, ..meta.unwrap_or_default() };
     meta.headers.extend(headers.into_iter().filter(|header| header.name == STORAGE_CLASS_HEADER));
     meta.headers.sort();
-    KeyRow { content_type, meta: meta.unless_empty(), owner, acl, attributes, ..stored }
+    KeyRow {
+        metadata: Metadata { content_type, meta: meta.unless_empty(), owner, acl, attributes, ..stored.metadata },
+        ..stored
+    }
 }
 
 impl Tx<'_> {
@@ -117,11 +127,11 @@ impl Tx<'_> {
     /// of the same version, records it.
     pub fn period_start(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<u64, CoreError> {
         let Some(now_ms) = self.period_time(bucket)? else { return Ok(0) };
-        if row.generation == self.stamp.sequence {
+        if row.identity.generation == self.stamp.sequence {
             return Ok(now_ms);
         }
-        match key::get(self.view, bucket, name)?.filter(|old| old.generation == row.generation) {
-            Some(old) if described(&old) == described(row) => return Ok(old.current_from_ms),
+        match key::get(self.view, bucket, name)?.filter(|old| old.identity.generation == row.identity.generation) {
+            Some(old) if described(&old) == described(row) => return Ok(old.identity.current_from_ms),
             Some(old) => self.record_period(bucket, name, &old, true)?,
             None => self.record_period(bucket, name, row, false)?,
         }
@@ -145,7 +155,7 @@ impl Tx<'_> {
             return Ok(new);
         }
         self.record_period(bucket, name, old, false)?;
-        Ok(KeyRow { current_from_ms: 0, current_until_ms: 0, ..new })
+        Ok(KeyRow { identity: Identity { current_from_ms: 0, current_until_ms: 0, ..new.identity }, ..new })
     }
 
     /// Records the period of a row that is about to go. If the row `is_current`, its period ends now.
@@ -159,9 +169,14 @@ impl Tx<'_> {
         let Some(now_ms) = self.period_time(bucket)? else { return Ok(()) };
         let Some(history) = period::history(self.view, bucket)? else { return Ok(()) };
         let (current_until_ms, ended_by) =
-            if is_current { (now_ms, self.stamp.sequence) } else { (row.current_until_ms, 0) };
-        if current_until_ms > row.current_from_ms.max(history.complete_from_ms) {
-            let row = KeyRow { current_from_ms: row.current_from_ms, current_until_ms, ..described(row) };
+            if is_current { (now_ms, self.stamp.sequence) } else { (row.identity.current_until_ms, 0) };
+        if current_until_ms > row.identity.current_from_ms.max(history.complete_from_ms) {
+            let row = {
+                let mut changed = described(row);
+                changed.identity.current_from_ms = row.identity.current_from_ms;
+                changed.identity.current_until_ms = current_until_ms;
+                changed
+            };
             self.batch.put(
                 period::TABLE,
                 past::key(bucket, name, current_until_ms),

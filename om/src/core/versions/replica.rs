@@ -15,7 +15,7 @@ use crate::core::CoreError;
 use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::{KeyRow, LockRow};
+use crate::tables::key::{Identity, KeyRow, LockRow, Metadata, Origin};
 use crate::tables::split_u64;
 use crate::tables::version::{self as table, VersionId, VersionRow};
 
@@ -53,13 +53,13 @@ fn refused(code: ErrorCode, key: &KeyName, reason: &str) -> CoreError {
 
 /// Returns whether all of a row's data came from another store.
 fn is_unchanged_replica(row: &KeyRow) -> bool {
-    row.is_copy() && row.appended == 0 && row.last_lease == 0 && !row.is_open()
+    row.is_copy() && row.content.appended == 0 && row.identity.last_lease == 0 && !row.is_open()
 }
 
 /// Returns whether an import wrote all of a row's data to `key`, in this site or in the other one.
 pub(crate) fn is_imported(key: &KeyName, row: &KeyRow) -> bool {
-    let has_moved = row.copied_key_crc32c.is_some_and(|crc| crc != crc32c(key.as_bytes()));
-    is_unchanged_replica(row) && !has_moved && (!row.is_replica || row.has_imported_original)
+    let has_moved = row.origin.copied_key_crc32c.is_some_and(|crc| crc != crc32c(key.as_bytes()));
+    is_unchanged_replica(row) && !has_moved && (!row.origin.is_replica || row.origin.has_imported_original)
 }
 
 impl Tx<'_> {
@@ -79,21 +79,26 @@ impl Tx<'_> {
         }
         if let Some(om::Lock { mode, until_ms, held }) = write.lock {
             bucket.lock.as_ref().ok_or_else(object_lock::not_enabled)?;
-            row.meta.get_or_insert_default().lock = Some(LockRow { mode, until_ms, legal_hold: held });
+            row.metadata.meta.get_or_insert_default().lock = Some(LockRow { mode, until_ms, legal_hold: held });
         }
         if !write.etag_md5.is_empty() {
             // Readers take the number of stored parts from the ETag.
-            if !row.upload.is_empty() && write.etag_parts != row.etag_parts && self.has_data {
+            if !row.content.upload.is_empty() && write.etag_parts != row.content.etag_parts && self.has_data {
                 return Err(refused(ErrorCode::InvalidArgument, key, "its ETag has another number of parts"));
             }
-            row.etag_md5 = write.etag_md5.clone();
-            row.etag_parts = write.etag_parts;
+            row.content.etag_md5 = write.etag_md5.clone();
+            row.content.etag_parts = write.etag_parts;
         }
-        row.copied_ms = self.stamp.now_ms;
-        row.copied_key_crc32c = Some(crc32c(key.as_bytes()));
-        row.is_replica = self.caller.is_other_site;
-        row.has_imported_original = row.is_replica && write.is_imported;
-        Ok(KeyRow { foreign_id: write.version.clone(), assigned_id: None, modified_ms: write.modified_ms, ..row })
+        row.origin.copied_ms = self.stamp.now_ms;
+        row.origin.copied_key_crc32c = Some(crc32c(key.as_bytes()));
+        row.origin.is_replica = self.caller.is_other_site;
+        row.origin.has_imported_original = row.origin.is_replica && write.is_imported;
+        Ok(KeyRow {
+            identity: Identity { assigned_id: None, ..row.identity },
+            metadata: Metadata { modified_ms: write.modified_ms, ..row.metadata },
+            origin: Origin { foreign_id: write.version.clone(), ..row.origin },
+            ..row
+        })
     }
 
     /// Copies a delete marker, removes the copied marker `removed`, or follows the erasure of a version.
@@ -149,7 +154,7 @@ impl Tx<'_> {
             return Err(refused(ErrorCode::PermissionDenied, key, "only an S3 gateway can authorize that"));
         }
         let latest = match find_object(self.view, bucket, key.as_bytes(), None)? {
-            Some(entry) => Some(entry.row).filter(|row| !row.implicit),
+            Some(entry) => Some(entry.row).filter(|row| !row.identity.implicit),
             None if bucket.versioning() == Versioning::Off => None,
             None => table::latest(self.view, BucketId(bucket.id), key.as_bytes())?.map(VersionRow::into_row),
         };
@@ -165,7 +170,7 @@ impl Tx<'_> {
         let reason = match old.filter(|old| !old.is_directory()) {
             None => return Ok(()),
             Some(old) if !is_unchanged_replica(&old) => "it would replace an object that was written in this cluster",
-            Some(old) if old.modified_ms > write.modified_ms => "it would replace a newer copy",
+            Some(old) if old.metadata.modified_ms > write.modified_ms => "it would replace a newer copy",
             Some(old) => return Ok(object_lock::check_delete(self, &old, false)?),
         };
         Err(refused(ErrorCode::InvalidBucketState, key, reason))

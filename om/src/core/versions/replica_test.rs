@@ -108,7 +108,10 @@ fn each_id_names_one_version_even_if_two_clusters_issue_it() {
                 }
             }
             assert_eq!(test.list(), model, "seed {seed}");
-            assert!(model.iter().all(|(id, generation)| test.find(id).unwrap().generation == *generation), "{seed}");
+            assert!(
+                model.iter().all(|(id, generation)| test.find(id).unwrap().identity.generation == *generation),
+                "{seed}"
+            );
         }
         assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
     }
@@ -119,7 +122,7 @@ fn replica_has_only_the_lock_of_its_source_and_must_continue_the_history() {
     let mut test = Test::new(1, Some(BucketLockRow { mode: 2, days: 1, years: 0 }));
     assert_eq!(test.delete("a", None), Err(ErrorCode::InvalidArgument));
     test.put(replica("a", "")).unwrap();
-    assert_eq!(test.find("a").map(|row| (row.modified_ms, row.meta)), Some((5, None)));
+    assert_eq!(test.find("a").map(|row| (row.metadata.modified_ms, row.metadata.meta)), Some((5, None)));
     assert_eq!(test.put(replica("b", "")), Err(ErrorCode::PreconditionFailed));
     let lock = Some(om::Lock { mode: 1, until_ms: 6, held: Some(true) });
     test.put(ReplicaWrite { lock, ..replica("null", "a") }).unwrap();

@@ -31,7 +31,7 @@ use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address, find_bucket};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, Identity, KeyRow, Metadata, Origin};
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
@@ -46,7 +46,7 @@ pub(crate) fn id_string(bucket: &BucketRow, row: &KeyRow) -> String {
 /// Returns the generation of a key's `null` version as recorded in its latest version, or 0 if there is none. That
 /// version may have been deleted since.
 fn null_generation(latest: Option<&KeyRow>) -> u64 {
-    latest.map_or(0, |row| if row.versioned { row.null_version } else { row.generation })
+    latest.map_or(0, |row| if row.identity.versioned { row.identity.null_version } else { row.identity.generation })
 }
 
 /// Looks up a version of a key, which may be a delete marker, unless the bucket conceals it.
@@ -79,7 +79,7 @@ pub(super) fn find_stored(
         (VersionId::Foreign(_), _) => return Ok(None),
         (VersionId::Generation(generation), _) => *generation,
         (VersionId::Assigned(assigned), _) => return assigned_id::find_noncurrent(view, id, name, *assigned),
-        (VersionId::Null, Some(row)) => row.null_version,
+        (VersionId::Null, Some(row)) => row.identity.null_version,
         (VersionId::Null, None) => {
             null_generation(version::latest(view, id, name)?.and_then(|latest| latest.row).as_ref())
         }
@@ -97,7 +97,13 @@ impl Tx<'_> {
         existing: Option<&KeyRow>,
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let mut row = KeyRow { acl: acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?, ..row };
+        let mut row = KeyRow {
+            metadata: Metadata {
+                acl: acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?,
+                ..row.metadata
+            },
+            ..row
+        };
         // Its original may have other permissions than a new key, and they follow later.
         if self.is_from_paired_cluster(bucket, &row)? {
             row = access::with(row, om::VersionAccess::default())?;
@@ -109,7 +115,7 @@ impl Tx<'_> {
 
     fn is_from_paired_cluster(&self, bucket: &BucketRow, row: &KeyRow) -> Result<bool, CoreError> {
         let id = BucketId(bucket.id);
-        let address = if row.is_replica { bucket_address(self.view, id)? } else { None };
+        let address = if row.origin.is_replica { bucket_address(self.view, id)? } else { None };
         address.map_or(Ok(false), |address| cluster_pair::is_shared(self.view, &address, id))
     }
 
@@ -122,14 +128,24 @@ impl Tx<'_> {
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
         let row = match row.is_copy() {
-            true if !row.is_replica => row,
+            true if !row.origin.is_replica => row,
             // The default retention is the primary's own, so the original has it if it should.
             true if bucket.lock.is_some() && self.is_from_paired_cluster(bucket, &row)? => row,
             true => {
-                let meta = object_lock::with_default(bucket, row.meta.clone(), self.stamp.now_ms);
-                KeyRow { has_default_retention: meta != row.meta, meta, ..row }
+                let meta = object_lock::with_default(bucket, row.metadata.meta.clone(), self.stamp.now_ms);
+                KeyRow {
+                    origin: Origin { has_default_retention: meta != row.metadata.meta, ..row.origin },
+                    metadata: Metadata { meta, ..row.metadata },
+                    ..row
+                }
             }
-            false => KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row },
+            false => KeyRow {
+                metadata: Metadata {
+                    meta: object_lock::with_default(bucket, row.metadata.meta, self.stamp.now_ms),
+                    ..row.metadata
+                },
+                ..row
+            },
         };
         let row = self.prepare_new_version(bucket, location, existing, row)?;
         if let Some(existing) = existing {
@@ -137,8 +153,8 @@ impl Tx<'_> {
         }
         self.create_entry(BucketId(bucket.id), location, &row)?;
         Ok(om::KeyCommitted {
-            generation: row.generation,
-            modified_ms: row.modified_ms,
+            generation: row.identity.generation,
+            modified_ms: row.metadata.modified_ms,
             replaced: existing.is_some(),
             version: id_string(bucket, &row),
         })
@@ -158,9 +174,12 @@ impl Tx<'_> {
 
     pub(super) fn new_marker(&self, bucket: &BucketRow) -> KeyRow {
         KeyRow {
-            generation: self.stamp.sequence,
-            modified_ms: self.stamp.now_ms,
-            owner: self.owner_for_new_row(bucket),
+            identity: Identity { generation: self.stamp.sequence, ..Identity::default() },
+            metadata: Metadata {
+                modified_ms: self.stamp.now_ms,
+                owner: self.owner_for_new_row(bucket),
+                ..Metadata::default()
+            },
             ..KeyRow::default()
         }
     }
@@ -191,9 +210,9 @@ impl Tx<'_> {
     fn add_version_row(&mut self, bucket: BucketId, name: &[u8], row: KeyRow, removed: u64) -> Result<(), CoreError> {
         self.usage(bucket, DirectoryId::ROOT)?.add_version(&row);
         if let Some(entry) = version::foreign_key_of(bucket, name, &row) {
-            self.batch.put(version::FOREIGN, entry, row.generation.to_be_bytes().to_vec());
+            self.batch.put(version::FOREIGN, entry, row.identity.generation.to_be_bytes().to_vec());
         }
-        let key = past::key(bucket, name, row.generation);
+        let key = past::key(bucket, name, row.identity.generation);
         self.batch.put(version::TABLE, key, encode(&VersionRow { row: Some(row), removed }));
         Ok(())
     }
@@ -204,7 +223,7 @@ impl Tx<'_> {
         if let Some(entry) = version::foreign_key_of(bucket, name, row) {
             self.batch.delete(version::FOREIGN, entry);
         }
-        self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
+        self.batch.delete(version::TABLE, past::key(bucket, name, row.identity.generation));
         Ok(())
     }
 
@@ -232,10 +251,10 @@ impl Tx<'_> {
             }
         };
         // A replica is stored as it was in its source, whatever the state of this bucket.
-        let foreign_id = VersionId::parse(&row.foreign_id);
+        let foreign_id = VersionId::parse(&row.origin.foreign_id);
         let enabled = foreign_id.map_or(versioning == Versioning::Enabled, |id| id != VersionId::Null);
         match existing {
-            Some(old) if enabled || old.versioned => self.make_noncurrent(id, location, old, old.clone())?,
+            Some(old) if enabled || old.identity.versioned => self.make_noncurrent(id, location, old, old.clone())?,
             Some(old) => {
                 self.note_erased(bucket, &location.name, old);
                 self.retire_entry(id, location, old)?;
@@ -243,24 +262,24 @@ impl Tx<'_> {
             None => {}
         }
         // This spares the write a copy of the row.
-        let row = KeyRow { current_from_ms: self.period_now(id)?, ..row };
+        let row = KeyRow { identity: Identity { current_from_ms: self.period_now(id)?, ..row.identity }, ..row };
         if enabled {
-            let mut row = KeyRow { versioned: true, null_version: null, ..row };
-            if bucket.site.is_some() && !row.is_copy() && row.assigned_id.is_none() {
+            let mut row = KeyRow { identity: Identity { versioned: true, null_version: null, ..row.identity }, ..row };
+            if bucket.site.is_some() && !row.is_copy() && row.identity.assigned_id.is_none() {
                 // The other site, or this one after a restore, issues the same generations, but not at the same time.
                 let random = self.stamp.now_ms ^ bucket.created_ms.reverse_bits();
-                row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
+                row.identity.assigned_id = Some(version::AssignedId { after: row.identity.generation - 1, random });
             }
             // Another O3 cluster issues IDs of the same form, so a copied version may have this one.
             let may_collide = bucket.has_foreign_ids && !row.is_copy();
             while may_collide && find_stored(self.view, bucket, &location.name, &VersionId::of(&row))?.is_some() {
-                let random = row.assigned_id.map_or(0, |id| id.random.wrapping_add(1));
-                row.assigned_id = Some(version::AssignedId { after: row.generation - 1, random });
+                let random = row.identity.assigned_id.map_or(0, |id| id.random.wrapping_add(1));
+                row.identity.assigned_id = Some(version::AssignedId { after: row.identity.generation - 1, random });
             }
             return Ok(row);
         }
         // A `null` version that was hidden has another ID since.
-        let is_null = |old: &VersionRow| old.row.as_ref().is_some_and(|row| !row.versioned);
+        let is_null = |old: &VersionRow| old.row.as_ref().is_some_and(|row| !row.identity.versioned);
         if let Some(old) = version::get(self.view, id, &location.name, null)?.filter(is_null) {
             old.row.iter().for_each(|row| self.note_erased(bucket, &location.name, row));
             self.drop_version(id, &location.name, old)?;
@@ -273,7 +292,12 @@ impl Tx<'_> {
         if bucket.site.is_some() && !row.is_hidden() {
             let bucket = BucketId(bucket.id);
             let name = Bytes::copy_from_slice(name);
-            self.erased.push(Erased { bucket, name, modified_ms: row.modified_ms, is_replica: row.is_replica });
+            self.erased.push(Erased {
+                bucket,
+                name,
+                modified_ms: row.metadata.modified_ms,
+                is_replica: row.origin.is_replica,
+            });
         }
     }
 
@@ -287,8 +311,11 @@ impl Tx<'_> {
     ) -> Result<(), CoreError> {
         self.preserve_noncurrent(bucket, &location.name, old)?;
         self.count_entry(bucket, location, old, Sign::Subtract)?;
-        self.end_lease(bucket, old.lease)?;
-        let row = KeyRow { lease: 0, current_until_ms: self.period_now(bucket)?, ..new };
+        self.end_lease(bucket, old.identity.lease)?;
+        let row = KeyRow {
+            identity: Identity { lease: 0, current_until_ms: self.period_now(bucket)?, ..new.identity },
+            ..new
+        };
         self.add_version_row(bucket, &location.name, row, self.stamp.sequence)
     }
 
@@ -330,9 +357,11 @@ impl Tx<'_> {
             let generation = match version_id {
                 VersionId::Null => null_generation(latest.as_ref()),
                 VersionId::Generation(generation) if !bucket.has_foreign_ids => *generation,
-                _ => find_stored(self.view, bucket, name, version_id)?.map_or(0, |found| found.into_row().generation),
+                _ => find_stored(self.view, bucket, name, version_id)?
+                    .map_or(0, |found| found.into_row().identity.generation),
             };
-            let is_requested = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *version_id;
+            let is_requested =
+                |row: &KeyRow| row.identity.generation == generation && VersionId::of(row) == *version_id;
             let is_latest = current.as_ref().is_some_and(is_requested);
             let old = if is_latest { None } else { version::get(self.view, id, name, generation)? };
             let old = old.filter(|old| old.row.as_ref().is_some_and(is_requested));
@@ -354,7 +383,7 @@ impl Tx<'_> {
             }
             deleted.push(Ok(reply));
         }
-        if !latest.is_some_and(|row| deleted_generations.contains(&row.generation)) {
+        if !latest.is_some_and(|row| deleted_generations.contains(&row.identity.generation)) {
             return Ok(deleted);
         }
         if let Some(row) = &current {
@@ -376,14 +405,14 @@ impl Tx<'_> {
         let rows = view.scan_prefix(version::TABLE, &past::prefix(bucket, &location.name), Bound::Unbounded)?;
         for next in version::visible(rows) {
             let next = next?;
-            if next.row.as_ref().is_some_and(|row| deleted.contains(&row.generation)) {
+            if next.row.as_ref().is_some_and(|row| deleted.contains(&row.identity.generation)) {
                 continue;
             }
             if !next.is_marker() {
                 let row = next.into_row();
                 self.remove_version_row(bucket, &location.name, &row)?;
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
-                let row = KeyRow { since: self.stamp.sequence, ..row };
+                let row = KeyRow { identity: Identity { since: self.stamp.sequence, ..row.identity }, ..row };
                 self.put_entry(bucket, location, &row)?;
             }
             break;
@@ -434,10 +463,11 @@ impl<'a> Versions<'a> {
         // Hidden versions can be newer than the latest. They follow a current version, and precede a marker.
         if bucket.site.is_some() {
             match key::get(view, id, name)? {
-                Some(current) if current.generation == version => start = past::key(id, name, u64::MAX),
+                Some(current) if current.identity.generation == version => start = past::key(id, name, u64::MAX),
                 None if version::get(view, id, name, version)?.is_some_and(|it| it.is_hidden()) => {
                     let latest = version::latest(view, id, name)?;
-                    seen = seen.filter(|_| latest.is_some_and(|latest| latest.into_row().generation > version));
+                    seen =
+                        seen.filter(|_| latest.is_some_and(|latest| latest.into_row().identity.generation > version));
                 }
                 _ => {}
             }
@@ -514,7 +544,9 @@ pub(crate) fn list(
         }
         Some(VersionId::Generation(generation)) if position.is_some() || !bucket.has_foreign_ids => Some(generation),
         // If the version has been deleted since the last page, repeat the key's versions rather than skip them.
-        Some(id) => Some(find(view, &bucket, marker, &id)?.map_or(u64::MAX, |found| found.into_row().generation)),
+        Some(id) => {
+            Some(find(view, &bucket, marker, &id)?.map_or(u64::MAX, |found| found.into_row().identity.generation))
+        }
     };
     let common_prefix_end = common_prefix(marker, prefix, delimiter).map(prefix_end);
     let mut versions = match (&common_prefix_end, after) {
@@ -537,7 +569,7 @@ pub(crate) fn list(
         let common = common_prefix(&name, prefix, delimiter).map(|common| name.slice(..common.len()));
         let is_marker = version.is_marker();
         let row = version.into_row();
-        if common.is_none() && row.implicit {
+        if common.is_none() && row.identity.implicit {
             continue;
         }
         if page.versions.len() + page.common_prefixes.len() == limit || skipped == view.limits.skipped_versions {
@@ -579,10 +611,10 @@ pub(crate) fn list(
 /// Returns the marker after which a listing continues. Unlike an assigned id, the generation marks the position even
 /// after the version is deleted.
 fn position_of(bucket: &BucketRow, row: &KeyRow) -> String {
-    match (row.versioned, bucket.has_foreign_ids) {
+    match (row.identity.versioned, bucket.has_foreign_ids) {
         (false, _) => VersionId::Null.to_string(),
-        (true, false) => VersionId::Generation(row.generation).to_string(),
-        (true, true) => format!("{}{}", version::POSITION_PREFIX, VersionId::Generation(row.generation)),
+        (true, false) => VersionId::Generation(row.identity.generation).to_string(),
+        (true, true) => format!("{}{}", version::POSITION_PREFIX, VersionId::Generation(row.identity.generation)),
     }
 }
 

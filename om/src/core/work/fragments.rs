@@ -28,15 +28,19 @@ fn parity(scheme: Scheme, length: u64) -> u64 {
 /// Returns whether a current key is a closed file that is worth copying. The copy never is, because nothing has been
 /// appended to it.
 pub(super) fn is_fragmented(row: &KeyRow) -> bool {
-    if row.is_open() || row.last_lease == 0 || row.appended <= row.rewritten || row.slices.len() < 2 {
+    if row.is_open()
+        || row.identity.last_lease == 0
+        || row.content.appended <= row.content.rewritten
+        || row.content.slices.len() < 2
+    {
         return false;
     }
     let Some(scheme) = row.replication().scheme() else { return false };
-    let lengths = row.slices.iter().map(|slice| slice.sealed_length);
+    let lengths = row.content.slices.iter().map(|slice| slice.sealed_length);
     // The row has only the number and the total length of the blocks that were moved to part rows.
-    let spilled = u64::from(row.spilled_slices);
-    let average = row.length.saturating_sub(lengths.clone().sum()).checked_div(spilled).unwrap_or(0);
+    let spilled = u64::from(row.content.spilled_slices);
+    let average = row.content.length.saturating_sub(lengths.clone().sum()).checked_div(spilled).unwrap_or(0);
     let stored = lengths.map(|length| parity(scheme, length)).sum::<u64>() + spilled * parity(scheme, average);
-    let needed = parity(scheme, row.length);
-    stored.saturating_sub(needed) >= EXCESS_MIN.max((row.length + needed) / 100 * EXCESS_PERCENT_MIN)
+    let needed = parity(scheme, row.content.length);
+    stored.saturating_sub(needed) >= EXCESS_MIN.max((row.content.length + needed) / 100 * EXCESS_PERCENT_MIN)
 }

@@ -19,7 +19,7 @@ fn coded() -> Replication {
 /// Adds a block of each length to a file, in one sync each, and closes it.
 fn write(test: &mut Test, replication: Replication, mode: OpenMode, lengths: &[u64]) {
     let lease = test.bucket.open("file", mode);
-    let mut offset = test.objects()[0].row.length;
+    let mut offset = test.objects()[0].row.content.length;
     for (index, &length) in lengths.iter().enumerate() {
         assert_eq!(test.keys(|progress| progress.left), 0, "an open file is not queued");
         let (blocks, grants) = test.data(replication, length);

@@ -28,8 +28,9 @@ impl Holds {
     /// Returns whether a hold may keep some of the object's blocks if they are freed now.
     pub(super) fn keep_object(&self, Object { row, .. }: &Object) -> bool {
         // The blocks of parts, and of spilled slices, are in other rows.
-        let is_complete = row.upload.is_empty() && row.spilled_slices == 0;
-        let first = row.slices.iter().map(|slice| birth(slice, row.generation)).min().filter(|_| is_complete);
+        let is_complete = row.content.upload.is_empty() && row.content.spilled_slices == 0;
+        let first =
+            row.content.slices.iter().map(|slice| birth(slice, row.identity.generation)).min().filter(|_| is_complete);
         let lifetime = Lifetime { born: first.unwrap_or(UNKNOWN_BIRTH), freed: u64::MAX };
         self.keep_everything() || self.windows.iter().any(|window| window.holds(lifetime))
     }

@@ -40,7 +40,8 @@ fn check_rows(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), CoreE
             continue;
         }
         let (bucket, item) = work::split(&row_key)?;
-        let has_object = Object::get(view, &item)?.is_some_and(|object| object.row.generation == row.generation);
+        let has_object =
+            Object::get(view, &item)?.is_some_and(|object| object.row.identity.generation == row.generation);
         if !has_object || view.get(work::STATES, &work::prefix(bucket))?.is_none() {
             violations.push(format!("the work on {item:?} has no object or no state"));
         }
@@ -86,7 +87,7 @@ fn check_objects(view: &dyn Read, violations: &mut Vec<String>) -> Result<(), Co
                     && !object.is_retained(view, &bucket, &state)?;
                 let is_due = (is_convertible || object.is_encrypting(&bucket))
                     && has_passed(state.queue_cursor.as_ref(), &object.item);
-                if (is_due || object.row.has_fallback || object.row.due_target().is_some())
+                if (is_due || object.row.content.has_fallback || object.row.due_target().is_some())
                     && work::get(view, &object.item)?.is_none()
                     && path_of(view, &bucket, &object.name()?)?.is_some()
                 {

@@ -67,8 +67,8 @@ impl Ledger {
         let is_conversion = object.is_converting(bucket, &self.state);
         WorkRow {
             sequence: self.sequence,
-            generation: object.row.generation,
-            length: object.row.length,
+            generation: object.row.identity.generation,
+            length: object.row.content.length,
             queued_ms: replaces.map_or(self.now_ms, |row| row.queued_ms),
             is_conversion,
             is_encryption: !is_conversion && object.is_unencrypted(bucket),
@@ -86,7 +86,7 @@ impl Ledger {
 
     /// Removes the row of an object whose task the command has finished, unless another task waits.
     pub fn complete(&mut self, view: &dyn Read, object: &Object, task: &Task) -> Result<(), CoreError> {
-        self.state.done = self.state.done.plus(Amount::of(object.row.length));
+        self.state.done = self.state.done.plus(Amount::of(object.row.content.length));
         if task.is_interim { Ok(()) } else { self.set(view, &object.item, None) }
     }
 
@@ -119,18 +119,18 @@ impl Ledger {
                 && let Some(row) = self.get(view, item)?
             {
                 self.set(view, item, None)?;
-                queued.insert(old.row.generation, (old.row, row));
+                queued.insert(old.row.identity.generation, (old.row, row));
             }
         }
         for (item, value) in changes {
             let Some(new) = value.map(|value| Object::decode(item, value)).transpose()?.flatten() else { continue };
             self.count(bucket, &new, Amount::plus);
-            let is_due = new.row.has_fallback
+            let is_due = new.row.content.has_fallback
                 || new.row.due_target().is_some()
                 || new.is_fragmented()
                 || (new.is_converting(bucket, &self.state) || new.is_encrypting(bucket))
                     && has_passed(self.state.queue_cursor.as_ref(), &new.item);
-            let row = match queued.remove(&new.row.generation) {
+            let row = match queued.remove(&new.row.identity.generation) {
                 // The object was encrypted while another task had to wait.
                 Some((old, row)) if old.encryption().is_none() && new.row.encryption().is_some() => {
                     self.new_row(bucket, &new, Some(&row))
@@ -153,8 +153,15 @@ impl Ledger {
 
 /// Returns whether a change of an object leaves its row of the work table valid. An open file keeps it until the close.
 fn has_same_task(old: &KeyRow, new: &KeyRow) -> bool {
-    let data =
-        |row: &KeyRow| (row.client_generation(), row.replication, row.target_replication, row.has_fallback, row.lease);
+    let data = |row: &KeyRow| {
+        (
+            row.client_generation(),
+            row.content.replication,
+            row.content.target_replication,
+            row.content.has_fallback,
+            row.identity.lease,
+        )
+    };
     old.is_open() && new.is_open() || data(old) == data(new)
 }
 
@@ -175,11 +182,11 @@ impl Tx<'_> {
     /// Notes a key that may be the first in its bucket to need work.
     pub fn note_key(&mut self, id: BucketId, row: &KeyRow) -> Result<(), CoreError> {
         if !row.is_directory()
-            && (row.has_fallback
+            && (row.content.has_fallback
                 || row.due_target().is_some()
                 || is_fragmented(row)
                 || row.encryption().is_none() && self.has_default_encryption(id)?
-                || row.replication != self.bucket_replication(id)?)
+                || row.content.replication != self.bucket_replication(id)?)
             && let Some(bucket) = self.latest_bucket(id)?
         {
             self.ledger(&bucket)?;

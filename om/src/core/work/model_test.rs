@@ -302,10 +302,16 @@ impl Run {
         let bucket = find_bucket(&self.test.bucket.fixture.store, &self.test.address()).unwrap();
         for (object, (class, replication)) in self.test.objects().iter().zip(self.test.storage()) {
             let path = path_of(&self.test.bucket.fixture.store, &bucket, &object.name().unwrap()).unwrap().unwrap();
-            assert!(class == "GLACIER" || !path.starts_with(b"cold/") || object.row.length < LARGE, "{object:?}");
-            let own = self.chosen.get(&object.row.generation).filter(|_| Some(object.row.generation) > self.conversion);
+            assert!(
+                class == "GLACIER" || !path.starts_with(b"cold/") || object.row.content.length < LARGE,
+                "{object:?}"
+            );
+            let own = self
+                .chosen
+                .get(&object.row.identity.generation)
+                .filter(|_| Some(object.row.identity.generation) > self.conversion);
             let expected = if class.is_empty() { *own.unwrap_or(&self.replication) } else { of_class(&class) };
-            assert_eq!((replication, object.row.has_fallback), (expected, false), "{object:?}");
+            assert_eq!((replication, object.row.content.has_fallback), (expected, false), "{object:?}");
         }
         assert_eq!((self.test.work().conversion(), self.test.keys(|all| all.left)), (ConversionState::Done, 0));
         self.test.pass_days(1);

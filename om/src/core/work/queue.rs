@@ -151,7 +151,7 @@ fn offer_lane(
                     bucket: Some(address.to_wire()),
                     key: task.path.into(),
                     version: version::id_string(bucket, &object.row),
-                    length: object.row.length,
+                    length: object.row.content.length,
                     replication: task.replication.to_string(),
                     reason: task.reason as i32,
                 });

@@ -26,7 +26,6 @@ use crate::core::transaction::Tx;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::decode;
 use crate::tables::expiry::{Item, Kind};
-use crate::tables::key::KeyRow;
 use crate::tables::work::{self, Amount, StateRow};
 
 /// LIMIT: the number of blocks after which a step of a survey ends.
@@ -112,13 +111,13 @@ pub(crate) fn plan(view: &dyn Read, id: BucketId, limits: Limits) -> Result<Plan
     let mut blocks = 0;
     for (item, value) in rows.into_iter().filter(|_| bucket.needs_survey()) {
         let Some(Object { item, row, .. }) = Object::decode(item, value)? else { continue };
-        if row.replication().scheme().is_none() || row.length <= SMALL_BLOCK_MAX as u64 {
+        if row.replication().scheme().is_none() || row.content.length <= SMALL_BLOCK_MAX as u64 {
             continue;
         }
         for (block_id, block) in all_blocks(view, id, &row)? {
             blocks += 1;
             if block.length > SMALL_BLOCK_MAX as u64 {
-                step.suspects.entry(block_id.container()).or_default().insert(row.generation);
+                step.suspects.entry(block_id.container()).or_default().insert(row.identity.generation);
             }
         }
         if blocks >= SURVEYED_BLOCKS_MAX {
@@ -215,9 +214,11 @@ fn count(tx: &mut Tx<'_>, bucket: &BucketRow, step: &ScanStep) -> Result<(), Cor
             let view = tx.view;
             tx.ledger(bucket)?.enqueue(view, bucket, &object)?;
         }
-        if fallback.contains(&object.row.generation) && !object.row.has_fallback {
+        if fallback.contains(&object.row.identity.generation) && !object.row.content.has_fallback {
             // Snapshots need not preserve the old row. The ledger counts and queues the new one.
-            let marked = object.stored(KeyRow { has_fallback: true, ..object.row.clone() });
+            let mut row = object.row.clone();
+            row.content.has_fallback = true;
+            let marked = object.stored(row);
             tx.batch.put(object.item.kind.table(), object.item.row_key.clone(), marked.encode());
             if tx.is_full() {
                 end = Some(subject);

@@ -17,7 +17,7 @@ use crate::core::snapshots::holder;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::BucketRow;
 use crate::tables::expiry::{Item, ItemRow, Kind};
-use crate::tables::key::{self, KeyRow, MetaRow, Pair};
+use crate::tables::key::{self, Content, KeyRow, MetaRow, Metadata, Pair};
 use crate::tables::past;
 use crate::tables::shared::Lineage;
 use crate::tables::version::VersionRow;
@@ -70,7 +70,7 @@ impl Object {
     }
 
     pub const fn has_blocks(&self) -> bool {
-        self.row.length != 0 && !self.row.is_inline()
+        self.row.content.length != 0 && !self.row.is_inline()
     }
 
     pub fn is_fragmented(&self) -> bool {
@@ -79,19 +79,19 @@ impl Object {
 
     /// Returns whether the object's blocks take more space than its replication needs.
     fn is_wasteful(&self) -> bool {
-        self.row.has_fallback || self.is_fragmented()
+        self.row.content.has_fallback || self.is_fragmented()
     }
 
     /// Returns whether a conversion would give the object its bucket's replication.
     pub fn is_unconverted(&self, bucket: &BucketRow, state: &StateRow) -> bool {
-        if self.row.replication == bucket.replication {
+        if self.row.content.replication == bucket.replication {
             return false;
         }
-        let meta = self.row.meta.as_ref();
+        let meta = self.row.metadata.meta.as_ref();
         let chosen = meta.map_or(0, |meta| meta.replication_chosen);
         // Rows of earlier layouts do not record a choice, but only a choice explains a replication that the bucket
         // never had.
-        let is_from_bucket = chosen == 0 && bucket.former_replications.contains(&self.row.replication);
+        let is_from_bucket = chosen == 0 && bucket.former_replications.contains(&self.row.content.replication);
         is_from_bucket || meta.and_then(MetaRow::storage_class).is_none() && chosen < state.started
     }
 
@@ -113,8 +113,8 @@ impl Object {
     /// Returns the replication that was requested for the object's path. A later conversion overrides it.
     fn own_target(&self, bucket: &BucketRow, state: &StateRow) -> Option<Replication> {
         let target = self.row.due_target()?;
-        let meta = self.row.meta.as_ref();
-        let requested = meta.map_or(0, |meta| meta.replication_chosen).max(self.row.generation);
+        let meta = self.row.metadata.meta.as_ref();
+        let requested = meta.map_or(0, |meta| meta.replication_chosen).max(self.row.identity.generation);
         let is_overridden =
             requested < state.started && !state.is_cancelled && meta.and_then(MetaRow::storage_class).is_none();
         Some(match is_overridden {
@@ -126,14 +126,14 @@ impl Object {
 
     /// Returns whether a copy must wait, because a snapshot would keep the old blocks as well.
     pub fn is_retained(&self, view: &dyn Read, bucket: &BucketRow, state: &StateRow) -> Result<bool, CoreError> {
-        let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.replication);
+        let is_safer = |target| tolerance(key::replication_number(target)) > tolerance(self.row.content.replication);
         // With regular snapshots, a file would never get the protection that its user requested.
         let is_forced = || {
             self.own_target(bucket, state).is_some_and(is_safer)
                 || state.copies_retained && self.is_converting(bucket, state)
         };
         // Under a schedule, some snapshot always shows a current key. Its old blocks are freed once those expire.
-        let is_kept_for_good = bucket.last_manual() >= self.row.generation;
+        let is_kept_for_good = bucket.last_manual() >= self.row.identity.generation;
         Ok((self.removed != 0 || is_kept_for_good && !is_forced()) && self.is_in_snapshot(view, bucket)?)
     }
 
@@ -144,12 +144,12 @@ impl Object {
 
     /// Returns whether a snapshot refers to the object's data, wherever that is stored.
     pub fn is_shown(&self, view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
-        if bucket.last_snapshot < self.row.generation {
+        if bucket.last_snapshot < self.row.identity.generation {
             return Ok(false);
         }
         let lifetime = match self.removed {
             0 => self.row.data_since()..u64::MAX,
-            removed => self.row.generation..removed,
+            removed => self.row.identity.generation..removed,
         };
         Ok(holder::find(view, BucketId(bucket.id), (&self.name()?, &self.row), lifetime)?.is_some())
     }
@@ -168,15 +168,15 @@ impl Object {
 
     /// Applies `change`, which is [`Amount::plus`] or [`Amount::minus`], to the counters that include the object.
     pub fn count(&self, bucket: &BucketRow, state: &mut StateRow, change: fn(Amount, Amount) -> Amount) {
-        let amount = Amount::of(self.row.length);
+        let amount = Amount::of(self.row.content.length);
         if self.is_unconverted(bucket, state) {
             state.unconverted = change(state.unconverted, amount);
             // An inline value is as safe as the metadata, whatever its replication is called.
-            if self.has_blocks() && tolerance(self.row.replication) < tolerance(bucket.replication) {
+            if self.has_blocks() && tolerance(self.row.content.replication) < tolerance(bucket.replication) {
                 state.below = change(state.below, amount);
             }
         }
-        if self.row.has_fallback {
+        if self.row.content.has_fallback {
             state.fallback = change(state.fallback, amount);
         }
         if self.is_unencrypted(bucket) {
@@ -278,7 +278,7 @@ impl Task {
             _ if object.is_converting(bucket, state) => {
                 (WorkReason::Conversion, key::replication_of(bucket.replication), None)
             }
-            _ if row.has_fallback => (WorkReason::Fallback, row.replication(), None),
+            _ if row.content.has_fallback => (WorkReason::Fallback, row.replication(), None),
             _ if object.is_fragmented() => (WorkReason::Fragmented, row.replication(), None),
             _ => return Ok(None),
         };
@@ -290,7 +290,7 @@ impl Task {
             || replication == row.replication() && !object.is_wasteful()
         {
             Step::Relabel
-        } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.replication) > 0 {
+        } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.content.replication) > 0 {
             // The owner could otherwise expose locked data to the next failure of a disk.
             Step::Skip(Error::new(ErrorCode::ObjectLocked, "the bucket has object lock, so its data stays redundant"))
         } else if object.is_retained(view, bucket, state)? {
@@ -306,7 +306,7 @@ impl Task {
     pub fn is_smaller(&self, object: &Object) -> bool {
         let old = object.row.replication();
         let new = self.replication;
-        let length = object.row.length;
+        let length = object.row.content.length;
         (object.is_wasteful() || new.stored(length) < old.stored(length))
             && new.media.is_none_or(|it| old.media == Some(it))
     }
@@ -316,7 +316,7 @@ impl Task {
         if self.reason == WorkReason::Encryption {
             return row;
         }
-        let mut meta = row.meta.unwrap_or_default();
+        let mut meta = row.metadata.meta.unwrap_or_default();
         if let Some(class) = &self.class {
             meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
             meta.headers.push(Pair { name: STORAGE_CLASS_HEADER.to_owned(), value: class.clone() });
@@ -326,6 +326,14 @@ impl Task {
             meta.replication_chosen = if self.is_chosen { sequence } else { 0 };
         }
         let meta = meta.unless_empty();
-        KeyRow { replication: key::replication_number(self.replication), target_replication: 0, meta, ..row }
+        KeyRow {
+            content: Content {
+                replication: key::replication_number(self.replication),
+                target_replication: 0,
+                ..row.content
+            },
+            metadata: Metadata { meta, ..row.metadata },
+            ..row
+        }
     }
 }

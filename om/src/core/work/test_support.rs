@@ -275,8 +275,9 @@ impl Test {
 
     /// Returns the storage class and the replication of each object: the current keys, and then the newest versions.
     pub fn storage(&self) -> Vec<(String, Replication)> {
-        let class =
-            |object: &Object| object.row.meta.as_ref().and_then(MetaRow::storage_class).unwrap_or("").to_owned();
+        let class = |object: &Object| {
+            object.row.metadata.meta.as_ref().and_then(MetaRow::storage_class).unwrap_or("").to_owned()
+        };
         self.objects().iter().map(|object| (class(object), object.row.replication())).collect()
     }
 }

@@ -65,8 +65,9 @@ fn survey_finds_the_data_of_an_earlier_layout() {
     test.put("fallback", ec().small());
     test.put("shards", ec());
     test.try_put("small", ec().small(), 1000, ObjectMetadata::default()).unwrap();
-    let is_new =
-        |row: &tables::key::KeyRow| row.has_fallback || row.meta.iter().any(|meta| meta.replication_chosen != 0);
+    let is_new = |row: &tables::key::KeyRow| {
+        row.content.has_fallback || row.metadata.meta.iter().any(|meta| meta.replication_chosen != 0)
+    };
     assert!(test.bucket.count(work::STATES) == 0 && !test.objects().iter().any(|object| is_new(&object.row)));
 
     test.bucket.fixture.layout = tables::LAYOUT;

@@ -49,9 +49,9 @@ impl Keys {
         let defaults = grants(cluster, bucket, bucket.row.acl.iter().filter(|entry| entry.default));
         for row in scan::<KeyRow>(&cluster.view, key::TABLE, &prefix)? {
             let (_, row) = row?;
-            pairs.note_row(&row.owner, &row.acl);
+            pairs.note_row(&row.metadata.owner, &row.metadata.acl);
             keys.note_writer(cluster, bucket, &row);
-            keys.has_public_entry |= row.acl.iter().any(AclRow::is_public);
+            keys.has_public_entry |= row.metadata.acl.iter().any(AclRow::is_public);
             match row.directory_id() {
                 Some(_) if keys.has_directory_quota || !cluster.has_first_rules => {}
                 Some(directory) => {
@@ -74,26 +74,26 @@ impl Keys {
 
     fn note_writer(&mut self, cluster: &Cluster<'_>, bucket: &Bucket, row: &KeyRow) {
         let keeps_owner = bucket.row.is_shared() || bucket.row.posix_permissions && row.has_mode();
-        if !keeps_owner && row.owner != bucket.row.owner && cluster.checks_acls_of(&row.owner) {
-            insert(&mut self.writers, &row.owner);
+        if !keeps_owner && row.metadata.owner != bucket.row.owner && cluster.checks_acls_of(&row.metadata.owner) {
+            insert(&mut self.writers, &row.metadata.owner);
         }
     }
 
     fn note_key(&mut self, cluster: &Cluster<'_>, bucket: &Bucket, row: &KeyRow, defaults: &BTreeSet<Grant>) {
-        let owner = if row.owner.is_empty() { &bucket.row.owner } else { &row.owner };
-        let mode = row.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
+        let owner = if row.metadata.owner.is_empty() { &bucket.row.owner } else { &row.metadata.owner };
+        let mode = row.metadata.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
         let mode = mode.filter(|_| bucket.row.posix_permissions);
         match mode {
             Some(_) if !cluster.is_admin(owner) => insert(&mut self.file_owners, owner),
             None if *owner != bucket.row.owner && cluster.checks_acls_of(owner) => insert(&mut self.key_owners, owner),
             _ => {}
         }
-        let entries = grants(cluster, bucket, row.acl.iter().filter(|entry| !entry.default));
+        let entries = grants(cluster, bucket, row.metadata.acl.iter().filter(|entry| !entry.default));
         self.lacks_defaults |= !defaults.is_subset(&entries);
         self.own_entries.extend(entries.difference(defaults).cloned());
         let is_writable = mode.is_some_and(|mode| mode & WRITABLE_BY_OTHERS != 0)
-            || row.acl.iter().any(|entry| has_right(entry, Right::Write));
-        self.has_shared_data |= is_writable && (!row.is_inline() || row.versioned);
+            || row.metadata.acl.iter().any(|entry| has_right(entry, Right::Write));
+        self.has_shared_data |= is_writable && (!row.is_inline() || row.identity.versioned);
     }
 }
 

@@ -43,16 +43,16 @@ pub(super) fn examine(cluster: &Cluster<'_>, bucket: &Bucket, found: &mut Findin
     while (seeks_tags || seeks_fields || seeks_directory)
         && let Some((row_key, row)) = rows.next().transpose()?
     {
-        if seeks_tags && row.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty()) {
+        if seeks_tags && row.metadata.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty()) {
             report_uploads(found, "it has tags, and its policy allows uploads without `s3:PutObjectTagging`");
             seeks_tags = false;
         }
-        if seeks_fields && row.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty() || meta.lock.is_some()) {
+        if seeks_fields && row.metadata.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty() || meta.lock.is_some()) {
             let change = (Change::WithheldFields, "readers of its tags and locks");
             policies::report_matching(cluster, bucket, change, withholds, found);
             seeks_fields = false;
         }
-        let mode = row.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
+        let mode = row.metadata.attributes.as_ref().and_then(|attributes| attributes.mode.checked_sub(1));
         if seeks_directory
             && row.is_subdirectory()
             && mode.is_some_and(|mode| mode & LISTABLE != LISTABLE)

@@ -17,7 +17,7 @@ use super::{Report, Settings, build};
 use crate::tables::acl::{self, AclRow, PrefixRow};
 use crate::tables::bucket::{self, BucketLockRow, BucketRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
-use crate::tables::key::{self, AttributesRow, KeyRow};
+use crate::tables::key::{self, AttributesRow, Identity, KeyRow, Metadata};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::secret::{self, SecretRow};
 use crate::tables::usage::{self, UsageRow};
@@ -100,25 +100,48 @@ impl Fixture {
 
     fn key(&mut self, owner: &str, acl: &str) -> &mut Self {
         let acl = if acl.is_empty() { Vec::new() } else { entries(acl) };
-        self.put(key::TABLE, key::key(ID, b"k"), &KeyRow { owner: owner.into(), acl, ..KeyRow::default() })
+        self.put(
+            key::TABLE,
+            key::key(ID, b"k"),
+            &KeyRow { metadata: Metadata { owner: owner.into(), acl, ..Metadata::default() }, ..KeyRow::default() },
+        )
     }
 
     fn tagged_key(&mut self) -> &mut Self {
         let meta = Some(key::MetaRow { tags: vec![key::Pair::default()], ..Default::default() });
-        self.put(key::TABLE, key::key(ID, b"t"), &KeyRow { meta, ..KeyRow::default() })
+        self.put(
+            key::TABLE,
+            key::key(ID, b"t"),
+            &KeyRow { metadata: Metadata { meta, ..Metadata::default() }, ..KeyRow::default() },
+        )
     }
 
     fn directory(&mut self, name: &str, mode: u32) -> &mut Self {
         (self.bucket.layout, self.bucket.posix_permissions) = (1, true);
         let attributes = Some(AttributesRow { mode: mode + 1, ..AttributesRow::default() });
         let name = [&[0; 8], name.as_bytes()].concat();
-        self.put(key::TABLE, key::key(ID, &name), &KeyRow { directory: 9, attributes, ..KeyRow::default() })
+        self.put(
+            key::TABLE,
+            key::key(ID, &name),
+            &KeyRow {
+                identity: Identity { directory: 9, ..Identity::default() },
+                metadata: Metadata { attributes, ..Metadata::default() },
+                ..KeyRow::default()
+            },
+        )
     }
 
     fn file(&mut self, owner: &str, mode: u32) -> &mut Self {
         self.bucket.posix_permissions = true;
         let attributes = Some(AttributesRow { mode: mode + 1, ..AttributesRow::default() });
-        self.put(key::TABLE, key::key(ID, b"f"), &KeyRow { owner: owner.into(), attributes, ..KeyRow::default() })
+        self.put(
+            key::TABLE,
+            key::key(ID, b"f"),
+            &KeyRow {
+                metadata: Metadata { owner: owner.into(), attributes, ..Metadata::default() },
+                ..KeyRow::default()
+            },
+        )
     }
 
     fn prefix(&mut self, acl: &str) -> &mut Self {
@@ -243,7 +266,11 @@ const CASES: &[Case] = &[
     (|f| f.with_volume("lake", |v| v.quota_buckets = 1), "", ""),
     (
         |f| {
-            f.put(key::TABLE, key::key(ID, b"d/"), &KeyRow { directory: 9, ..KeyRow::default() });
+            f.put(
+                key::TABLE,
+                key::key(ID, b"d/"),
+                &KeyRow { identity: Identity { directory: 9, ..Identity::default() }, ..KeyRow::default() },
+            );
             f.put(usage::TABLE, usage::key(ID, DirectoryId(9)), &UsageRow { quota_names: 1, ..UsageRow::default() })
         },
         "QUOTAS",
@@ -290,7 +317,13 @@ const CASES: &[Case] = &[
     (|f| f.within("s3v").acl("user:bob:w").without_acls(), "", ""),
     (
         |f| {
-            let version = VersionRow { row: Some(KeyRow { owner: "bob".into(), ..KeyRow::default() }), removed: 1 };
+            let version = VersionRow {
+                row: Some(KeyRow {
+                    metadata: Metadata { owner: "bob".into(), ..Metadata::default() },
+                    ..KeyRow::default()
+                }),
+                removed: 1,
+            };
             f.within("s3v").put(version::TABLE, key::key(ID, b"k"), &version)
         },
         "WRITERS",
@@ -402,7 +435,11 @@ fn with_default<'a>(fixture: &'a mut Fixture, algorithm: &str) -> &'a mut Fixtur
 }
 
 fn with_object(fixture: &mut Fixture) -> &mut Fixture {
-    fixture.put(key::TABLE, key::key(ID, b"k"), &KeyRow { generation: 1, ..KeyRow::default() })
+    fixture.put(
+        key::TABLE,
+        key::key(ID, b"k"),
+        &KeyRow { identity: Identity { generation: 1, ..Identity::default() }, ..KeyRow::default() },
+    )
 }
 
 fn on_all_buckets(action: &str) -> String {
@@ -443,7 +480,11 @@ const RESTRICTIONS: [(fn(&mut Fixture) -> &mut Fixture, &str); 24] = [
     (
         |f| {
             let name = [&DirectoryId::ROOT.get().to_be_bytes()[..], b".ozone-catalog/"].concat();
-            f.with(|b| b.layout = 1).put(key::TABLE, key::key(ID, &name), &KeyRow { directory: 9, ..KeyRow::default() })
+            f.with(|b| b.layout = 1).put(
+                key::TABLE,
+                key::key(ID, &name),
+                &KeyRow { identity: Identity { directory: 9, ..Identity::default() }, ..KeyRow::default() },
+            )
         },
         "TABLE_LOCATIONS",
     ),

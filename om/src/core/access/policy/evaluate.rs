@@ -408,7 +408,7 @@ impl<'a> Evaluator<'a> {
     /// temporary name, so she may see its status and rename it without a permission to read.
     fn is_own_upload(&self, path: &[u8], row: &KeyRow) -> bool {
         let rules = self.rules();
-        let is_own = row.has_mode() && !row.is_directory() && rules.is_caller(&row.owner);
+        let is_own = row.has_mode() && !row.is_directory() && rules.is_caller(&row.metadata.owner);
         is_own && rules.share_for(Action::PutObject, path).is_some()
     }
 
@@ -433,7 +433,7 @@ impl<'a> Evaluator<'a> {
         {
             return Ok(Verdict::Allowed);
         }
-        let directory = DirectoryId(row.map_or(0, |row| row.directory));
+        let directory = DirectoryId(row.map_or(0, |row| row.identity.directory));
         if directory.get() == 0 || matches!(verdict, Verdict::Denied(_)) {
             return Ok(verdict);
         }
@@ -505,7 +505,7 @@ impl<'a> Evaluator<'a> {
                     return Ok(verdict);
                 }
                 if row.is_subdirectory() {
-                    pending.push((row.directory, path));
+                    pending.push((row.identity.directory, path));
                 }
             }
         }
@@ -521,7 +521,7 @@ impl<'a> Evaluator<'a> {
             existing_tags: query
                 .present
                 .or(query.row)
-                .and_then(|row| row.meta.as_ref())
+                .and_then(|row| row.metadata.meta.as_ref())
                 .map_or(&[][..], |meta| &meta.tags),
             delimiter: query.listing.map_or(&[], |(_, delimiter)| delimiter),
             version: query.version,
@@ -575,10 +575,10 @@ impl<'a> Evaluator<'a> {
     fn decide_with(&self, action: Action, query: Query<'_>, original: Option<&Original>) -> Verdict {
         // A row without an owner belongs to the bucket's owner.
         let owner = match (query.row, &self.bucket) {
-            (Some(row), Some(bucket)) if row.owner.is_empty() => Some(bucket.row.owner.as_str()),
-            (row, _) => row.map(|row| row.owner.as_str()).or(query.owner),
+            (Some(row), Some(bucket)) if row.metadata.owner.is_empty() => Some(bucket.row.owner.as_str()),
+            (row, _) => row.map(|row| row.metadata.owner.as_str()).or(query.owner),
         };
-        let acl = query.row.and_then(|row| row.meta.as_ref()?.s3_acl.as_ref());
+        let acl = query.row.and_then(|row| row.metadata.meta.as_ref()?.s3_acl.as_ref());
         let prefix = query.listing.map(|(prefix, _)| prefix);
         let subject = ozone_iam::Query { key: query.key, prefix, owner, acl, is_present: query.present.is_some() };
         let (rules, context) = (self.rules(), self.conditions(query));

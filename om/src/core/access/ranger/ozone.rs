@@ -140,7 +140,7 @@ impl Ranger<'_> {
         if needs.is_empty() || self.is_in_own_trash(from) && (to.is_none() || keeps_name) {
             return Ok(None);
         }
-        let has_snapshots = usage::get(view, BucketId(bucket.id), DirectoryId(top.directory))?.snapshots != 0;
+        let has_snapshots = usage::get(view, BucketId(bucket.id), DirectoryId(top.identity.directory))?.snapshots != 0;
         if has_snapshots && needs.iter().any(|(_, access)| *access == Access::Read) {
             return Ok(Some("Ranger's policies differ within it, and it has snapshots".to_owned()));
         }
