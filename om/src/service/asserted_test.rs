@@ -19,7 +19,7 @@ impl Lake {
     }
 
     /// Sends a request from the user's own client.
-    async fn run_directly(&self, user: &str, op: Op) -> Result<Reply, Error> {
+    pub(super) async fn run_directly(&self, user: &str, op: Op) -> Result<Reply, Error> {
         self.send(verified(user, UserMethod::AccessKey, &[], ""), user, None, op).await
     }
 
@@ -42,7 +42,7 @@ impl Lake {
     }
 
     /// Returns a commit of `key` with one new block of `user`.
-    async fn in_block(&self, user: &str, key: &str, length: u64) -> om::CommitKey {
+    pub(super) async fn in_block(&self, user: &str, key: &str, length: u64) -> om::CommitKey {
         let acquire = om::AcquireGrant { blocks: 1, max_block_length: 1 << 20, ..Default::default() };
         let Reply::Grant(grant) = self.run_directly(user, Op::AcquireGrant(acquire)).await.unwrap() else { panic!() };
         let blocks = vec![super::service_test::block(&grant.ranges[0], 0, length)];

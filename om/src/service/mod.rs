@@ -24,6 +24,8 @@ mod backup_test;
 mod bucket;
 mod cluster_pair;
 mod copy;
+#[cfg(test)]
+mod copy_test;
 mod delegation;
 mod directory;
 mod directory_group;
