@@ -68,7 +68,7 @@ impl FrameKey {
     ///
     /// # Errors
     /// `Corrupt` if a wrapped key was modified, or belongs to another data key or context.
-    pub(crate) fn of_stored(data_key: &DataKey, salt: &[u8], context: &str) -> Result<Bytes, Error> {
+    pub fn of_stored(data_key: &DataKey, salt: &[u8], context: &str) -> Result<Bytes, Error> {
         if salt.len() != WRAPPED_KEY_LEN {
             return Ok(Self::derive(data_key, salt, context));
         }

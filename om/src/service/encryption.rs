@@ -23,6 +23,7 @@ use crate::core::access::Subject;
 use crate::core::access::policy::Scope;
 use crate::core::command::Address;
 use crate::core::encryption::{self, SEGMENTS_MAX};
+use crate::core::files::concat::{ConcatFiles, ConcatKeys, EncryptedFiles, encrypted_files};
 use crate::core::files::file;
 use crate::core::work::encryption::{KeyRequest, check_wanted, key_request};
 use crate::core::{CoreError, find_bucket};
@@ -274,6 +275,34 @@ impl<L: Log> EncryptionService<L> {
         // The caller may be unable to look the open file up, so do not describe it.
         let encryption = if lease == 0 { encryption } else { om::Encryption::default() };
         Ok(reply(Op::SegmentKeys(om::SegmentKeys { encryption: Some(encryption), segments, shared })))
+    }
+
+    /// Wraps the keys of a concat's sources for its target, if the files are encrypted.
+    pub(super) async fn concat_keys(
+        &self,
+        context: &Context<'_>,
+        concat: &ConcatFiles,
+    ) -> Result<Option<ConcatKeys>, Error> {
+        let request = concat.clone();
+        let read = self.access.read_blocking_checked(context, move |view, _| encrypted_files(view, &request));
+        let files = match read.await {
+            // The command refuses the caller, unless an earlier attempt succeeded.
+            Err(error) if error.code == ErrorCode::PermissionDenied => None,
+            files => files?,
+        };
+        let Some(EncryptedFiles { target, sources }) = files else { return Ok(None) };
+        let target_key = self.unwrap_data_key(context, writing(&concat.address), &target).await?;
+        let mut segments = Vec::new();
+        for (source, stored) in sources {
+            let reading = (Scope::Bucket(concat.address.clone()), ServiceAction::Decrypt);
+            let source_key = self.unwrap_data_key(context, reading, &source).await?;
+            for SegmentRow { length, salt } in stored {
+                let key = FrameKey::of_stored(&source_key, &salt, &source.context)?;
+                let salt = FrameKey::wrap(&target_key, &key, &target.context, &*self.shared.env.rng)?;
+                segments.push(SegmentRow { length, salt });
+            }
+        }
+        Ok(Some(ConcatKeys { target: target.wrapped, segments }))
     }
 
     /// Adds the keys for the plaintext `range` to the lookup of an encrypted key. A failure is reported in the response,

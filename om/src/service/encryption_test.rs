@@ -297,6 +297,38 @@ async fn lookup_explains_why_it_has_no_keys() {
 }
 
 #[tokio::test]
+async fn a_concat_keeps_the_key_of_each_segment() {
+    let fixture = fixture().await;
+    set_default(&fixture, "AES256").await;
+    let grant = fixture.acquire_grant(3).await;
+    let lookup = async |key: &'static str| {
+        let request = om::LookupKey { bucket: address(), key: key.into(), want_data: true, ..Default::default() };
+        let Reply::KeyFound(found) = fixture.call(Op::LookupKey(request)).await.unwrap() else { panic!() };
+        found
+    };
+    let mut expected = Vec::new();
+    for (index, key) in (0..).zip(["a", "b", "c"]) {
+        let commit =
+            om::CommitKey { inline: Bytes::new(), is_inline: false, ..encrypted_commit(&fixture, key, "text").await };
+        let (blocks, grants) = (vec![block(&grant.ranges[0], index, commit.length)], vec![grant.id]);
+        fixture.call(Op::CommitKey(om::CommitKey { blocks, grants, ..commit })).await.unwrap();
+        expected.push(lookup(key).await.segments[0].key.clone());
+    }
+    // The second concat wraps a key that is already wrapped.
+    for (target, path) in [("b", "c"), ("a", "b")] {
+        let sources =
+            vec![om::ConcatSource { path: path.into(), generation: lookup(path).await.info.unwrap().generation }];
+        let concat = om::ConcatFiles { bucket: address(), target: target.into(), sources, id: 0 };
+        let Reply::ConcatResult(result) = fixture.call(Op::ConcatFiles(concat)).await.unwrap() else { panic!() };
+        assert!(result.is_done);
+    }
+    let joined = lookup("a").await;
+    assert_eq!(Vec::from_iter(joined.segments.into_iter().map(|segment| segment.key)), expected);
+    assert_eq!((joined.info.unwrap().length, joined.blocks.len()), (12, 3));
+    fixture.check_invariants();
+}
+
+#[tokio::test]
 async fn number_of_keys_and_of_segments_is_limited() {
     let fixture = fixture().await;
     set_default(&fixture, "AES256").await;

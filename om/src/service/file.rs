@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op, set_storage::Change};
 
 use super::{Context, FileService, reply};
 use crate::blocks::tokens::TokenRange;
-use crate::core::command::{
+use crate::core::command::{AddedBytes, 
     Command, ConcatFiles, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile,
 };
 use crate::core::files::{file, stream};
@@ -115,6 +115,7 @@ impl<L: Log> FileService<L> {
             epoch: request.epoch,
             concat_id: request.concat,
             sets_time: request.sets_time,
+            added: request.added_crc32c.map(|crc32c| AddedBytes { length: request.added_length, crc32c }),
             crc_format: request.crc_format.filter(|format| *format != om::CrcFormat::default()),
             members: self.shared.member_count(),
         })
@@ -192,12 +193,14 @@ impl<L: Log> FileService<L> {
 
     pub(super) async fn concat_files(&self, context: &Context<'_>, request: om::ConcatFiles) -> Result<Bytes, Error> {
         let sources = request.sources.into_iter().map(|source| Ok((convert::key(source.path)?, source.generation)));
-        let concat = ConcatFiles {
+        let mut concat = ConcatFiles {
             address: convert::address(request.bucket)?,
             target: convert::key(request.target)?,
             sources: sources.collect::<Result<_, Error>>()?,
             id: request.id,
+            keys: None,
         };
+        concat.keys = self.encryption.concat_keys(context, &concat).await?;
         self.shared.propose_change(context, Command::ConcatFiles(concat)).await
     }
 

@@ -19,7 +19,7 @@ use ozone_common::replication::Replication;
 pub use ozone_proto::om::v1::{S3Acl, SettingKind};
 
 pub use self::bucket::{Address, BucketChange, CreateBucket, InlinePolicy, Quota, VolumeChange};
-pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
+pub use self::file::{AddedBytes, OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
 pub use self::identity::{IdentityChange, TenantChange};
 pub use self::key::{
@@ -35,7 +35,7 @@ pub use super::buckets::binding::BoundName;
 pub use super::buckets::share::ShareChange;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
-pub use super::files::concat::ConcatFiles;
+pub use super::files::concat::{ConcatFiles, ConcatKeys};
 pub use super::files::storage::{SetStorage, StorageChange};
 pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::declared_key::DeclaredKey;

@@ -3,21 +3,24 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::name::KeyName;
+use ozone_encryption::SSE_C;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::CoreError;
 use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
-use crate::core::blocks::copy::OwnedSlices;
+use crate::core::blocks::copy::{OwnedSlices, Storage};
 use crate::core::command::Address;
 use crate::core::directories::path::{Entry, find};
-use crate::core::keys::encryption;
+use crate::core::keys::{checksum, encryption};
 use crate::core::keys::key::AppendedBlocks;
 use crate::core::queries::contents::all_slices;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
+use crate::core::{CoreError, NamespaceView, find_bucket};
 use crate::migrate;
 use crate::tables::bucket::{BucketRow, Versioning};
+use crate::tables::key::SegmentRow;
 use crate::tables::key::{Identity, KeyRow};
 
 /// Arguments of [`Command::ConcatFiles`](crate::core::command::Command::ConcatFiles).
@@ -31,14 +34,60 @@ pub struct ConcatFiles {
     pub sources: Vec<(KeyName, u64)>,
     /// The ID under which a copy of the same sources would have been appended, or 0.
     pub id: u64,
+    /// If the target is encrypted, the keys with which it can read the sources.
+    pub keys: Option<ConcatKeys>,
+}
+
+/// The segments of a concat's sources in order, with their keys wrapped for the target.
+#[derive(Clone, Debug)]
+pub struct ConcatKeys {
+    /// The target's wrapped data key.
+    pub target: Bytes,
+    /// The segments.
+    pub segments: Vec<SegmentRow>,
+}
+
+/// The encryption of a concat's target, and of each source that has data, with its segments.
+pub(crate) struct EncryptedFiles {
+    pub target: om::Encryption,
+    pub sources: Vec<(om::Encryption, Vec<SegmentRow>)>,
+}
+
+/// Returns what [`ConcatKeys`] are made from, if the files can be joined and are encrypted.
+pub(crate) fn encrypted_files(
+    view: &NamespaceView<'_>,
+    concat: &ConcatFiles,
+) -> Result<Option<EncryptedFiles>, CoreError> {
+    let bucket = find_bucket(view, &concat.address)?;
+    let Some((target, sources)) = find_movable(view, &bucket, concat)? else { return Ok(None) };
+    let Some(target) = target.row.encryption() else { return Ok(None) };
+    let mut files = EncryptedFiles { target: target.clone().into(), sources: Vec::new() };
+    for Entry { row, .. } in sources.iter().filter(|source| source.row.content.length != 0) {
+        if let Some(own) = row.encryption() {
+            files.sources.push((own.clone().into(), encryption::segments(view, BucketId(bucket.id), row, own)?));
+        }
+    }
+    Ok(Some(files))
 }
 
 /// Joins the files, or changes nothing and reports that the caller must append their data.
 pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&concat.address)?;
     let refusal = Op::ConcatResult(om::ConcatResult::default());
-    let Some((target, sources)) = find_movable(tx, &bucket, concat)? else { return Ok(refusal) };
+    let movable = find_movable(tx.view, &bucket, concat)?.filter(|_| migrate::shares_copies(tx.stamp.layout));
+    let Some((target, sources)) = movable else { return Ok(refusal) };
     let id = BucketId(bucket.id);
+    // The sources have the generations for which the keys were made, and so the same ciphertext.
+    let segments = match (target.row.encryption(), &concat.keys) {
+        (None, _) => Vec::new(),
+        (Some(own), Some(keys)) if keys.target == own.wrapped => {
+            [encryption::segments(tx.view, id, &target.row, own)?, keys.segments.clone()].concat()
+        }
+        (Some(_), _) => return Ok(refusal),
+    };
+    if segments.len() > encryption::SEGMENTS_MAX {
+        return Ok(refusal);
+    }
     let mut slices = Vec::new();
     for source in &sources {
         slices.extend(all_slices(tx.view, id, &source.row)?);
@@ -60,12 +109,13 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         tx.remove_entry(id, source)?;
         tx.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)?;
     }
+    let added = target.row.encryption().and_then(|_| checksum::of_files(sources.iter().map(|source| &source.row)));
     let appended = AppendedBlocks {
         slices: OwnedSlices { slices, has_fallback: sources.iter().any(|source| source.row.content.has_fallback) },
         modified_ms: tx.stamp.now_ms,
-        checksum: None,
+        checksum: added.as_ref(),
         replaced_blocks: 0,
-        segments: Vec::new(),
+        segments,
     };
     let row = tx.append(id, &target.location, &target.row, appended)?;
     // The events are those of a copy, in which a writer closes the target and then deletes the sources.
@@ -82,31 +132,31 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
 
 /// Returns the target and the sources, if the target can own and read their blocks.
 fn find_movable(
-    tx: &Tx<'_>,
+    view: &NamespaceView<'_>,
     bucket: &BucketRow,
     concat: &ConcatFiles,
 ) -> Result<Option<(Entry, Vec<Entry>)>, CoreError> {
-    let view = tx.view;
-    if !migrate::shares_copies(tx.stamp.layout)
-        || bucket.versioning() != Versioning::Off
-        || encryption::bucket_default(view, bucket)?.is_some()
-    {
+    if bucket.versioning() != Versioning::Off {
         return Ok(None);
     }
     let mut seen = BTreeSet::new();
     let mut closed_file = |path: &KeyName| -> Result<Option<Entry>, CoreError> {
         Ok(find(view, bucket, path.as_bytes(), None)?.filter(|Entry { location, row }| {
-            // Each encrypted file has its own key.
-            !row.is_directory() && !row.is_open() && row.encryption().is_none() && seen.insert(location.name.clone())
+            let has_customer_key = row.encryption().is_some_and(|encryption| encryption.kind == SSE_C);
+            !row.is_directory() && !row.is_open() && !has_customer_key && seen.insert(location.name.clone())
         }))
     };
     let is_new = |target: &Entry| concat.id == 0 || target.row.content.last_concat != concat.id;
     let Some(target) = closed_file(&concat.target)?.filter(is_new) else { return Ok(None) };
+    if target.row.encryption().is_none() && encryption::bucket_default(view, bucket)?.is_some() {
+        return Ok(None);
+    }
+    let storage = Storage::of(bucket, &target.row);
     let mut sources = Vec::new();
     for (path, generation) in &concat.sources {
         let is_movable = |Entry { row, .. }: &Entry| {
             row.client_generation() == *generation
-                && (row.content.length == 0 || row.replication() == target.row.replication())
+                && (row.content.length == 0 || storage.obstacle(&Storage::of(bucket, row)).is_none())
         };
         let Some(source) = closed_file(path)?.filter(is_movable) else { return Ok(None) };
         sources.push(source);
@@ -145,8 +195,13 @@ mod tests {
     fn concat(test: &mut MeteredBucket, target: &str, sources: &[&str]) -> bool {
         let source = |key: &&str| (name(key.as_bytes()), test.lookup(key, &Default::default()).info.generation);
         let (target, sources) = (name(target.as_bytes()), sources.iter().map(source).collect());
-        let reply =
-            test.run(Command::ConcatFiles(ConcatFiles { address: test.address.clone(), target, sources, id: 1 }));
+        let reply = test.run(Command::ConcatFiles(ConcatFiles {
+            address: test.address.clone(),
+            target,
+            sources,
+            id: 1,
+            keys: None,
+        }));
         test.check_invariants();
         matches!(reply, Op::ConcatResult(om::ConcatResult { is_done: true, .. }))
     }

@@ -257,6 +257,7 @@ impl Test {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             holder,
             address,
@@ -339,7 +340,7 @@ impl Test {
             (path, status.map_or(0, |info| info.generation))
         };
         let (target, sources) = (name(paths[0].as_bytes()), paths[1..].iter().map(source).collect());
-        let concat = Command::ConcatFiles(ConcatFiles { address: self.address.clone(), target, sources, id: 0 });
+        let concat = Command::ConcatFiles(ConcatFiles { address: self.address.clone(), target, sources, id: 0, keys: None });
         let Ok(Reply::ConcatResult(om::ConcatResult { is_done, .. })) = self.fixture.run(concat) else { panic!() };
         *self.operation_counts.entry(("concat", is_done)).or_default() += 1;
         let is_plain =
@@ -555,6 +556,7 @@ fn resume_rejects_syncs_from_previous_gateway() {
                 epoch,
                 concat_id: 0,
                 sets_time: None,
+                added: None,
                 crc_format: None,
                 members: 1,
             };
@@ -602,6 +604,7 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
             epoch,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         })

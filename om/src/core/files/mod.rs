@@ -1,7 +1,7 @@
 //! Filesystem semantics of keys: open files with their leases, and POSIX attributes.
 
 pub(crate) mod attributes;
-pub(super) mod concat;
+pub(crate) mod concat;
 pub(crate) mod file;
 mod spill;
 pub(crate) mod storage;

@@ -118,14 +118,14 @@ pub(crate) fn set_segments(meta: &mut Option<MetaRow>, segments: Vec<SegmentRow>
     };
 }
 
-/// Returns the segments of an encrypted key that is not empty. The parts of a multipart object are its segments.
-fn segments(
+/// Returns the segments of an encrypted key. The parts of a multipart object are its segments.
+pub(crate) fn segments(
     view: &dyn Read,
     bucket: BucketId,
     row: &KeyRow,
     encryption: &EncryptionRow,
 ) -> Result<Vec<SegmentRow>, CoreError> {
-    if !encryption.segments.is_empty() {
+    if !encryption.segments.is_empty() || row.content.length == 0 {
         return Ok(encryption.segments.clone());
     }
     if row.content.upload.is_empty() {
