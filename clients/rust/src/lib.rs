@@ -58,6 +58,7 @@
 //! | Write a key | [`Client::writer`], [`Client::commit_key`] |
 //! | Check access and quota before a write | [`upload::Uploads::begin`] |
 //! | Read a key | [`Client::lookup_key`], [`Client::reader`] |
+//! | Copy a key without moving its data | [`Client::copy_source`], [`Client::copy_key`] |
 //! | Choose or change a key's replication | [`Client::writer_with_replication`], [`Client::rewrite_key`] |
 //! | List, rename and delete keys | [`Client::list_keys`], [`Client::rename_key`], [`Client::delete_key`] |
 //! | Compare snapshots | [`Client::diff_pages`] |
@@ -74,6 +75,7 @@ mod bucket_snapshots;
 pub mod client;
 pub mod config;
 pub mod context;
+pub mod copy;
 pub mod credentials;
 #[doc(hidden)]
 pub mod exclude;

@@ -166,9 +166,17 @@ impl<L: Log> KeyService<L> {
             inline_crc32c,
             segments,
             durability,
+            has_foreign_etag,
         } = found;
         let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
-        let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
+        let mut response = om::KeyFound {
+            info: Some(info),
+            settings,
+            inline_crc32c,
+            segments,
+            has_foreign_etag,
+            ..Default::default()
+        };
         if let Some(scope) = keys_in.filter(|_| is_encrypted) {
             Box::pin(self.encryption.add_segment_keys(context, scope, &mut response, range)).await;
         }

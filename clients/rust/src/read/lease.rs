@@ -64,17 +64,18 @@ pub(super) fn overlaps(located: &LocatedBlock, range: &Range<u64>) -> bool {
     located.offset < range.end && end > range.start
 }
 
+/// Returns a block with the id from the key's row. A packed block is read under another id.
+pub(crate) fn stored_block(located: &LocatedBlock) -> Option<Block> {
+    let Some(token) = &located.lease_token else { return located.block };
+    let id = token.container << ozone_common::id::LOCAL_BITS | u64::from(token.first_local);
+    located.block.map(|block| Block { id, ..block })
+}
+
 /// Returns the form in which a block is leased. It has the id from the key's row, because the OM deletes the block
 /// under that id.
 fn to_leased_block(located: &LocatedBlock) -> LocatedBlock {
-    let (block, token) = match &located.lease_token {
-        Some(token) => {
-            let id = token.container << ozone_common::id::LOCAL_BITS | u64::from(token.first_local);
-            (located.block.map(|block| Block { id, ..block }), Some(token.clone()))
-        }
-        None => (located.block, located.token.clone()),
-    };
-    LocatedBlock { block, token, offset: located.offset, ..LocatedBlock::default() }
+    let token = located.lease_token.as_ref().or(located.token.as_ref()).cloned();
+    LocatedBlock { block: stored_block(located), token, offset: located.offset, ..LocatedBlock::default() }
 }
 
 impl Client {

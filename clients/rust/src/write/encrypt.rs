@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use ozone_common::Error;
-use ozone_common::checksum::crc32c_combine;
+use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_encryption::{FrameEncryptor, FrameKey};
 use ozone_proto::om::v1::{self as om, BucketInfo, Segment};
 
@@ -24,22 +24,28 @@ pub(super) enum Content {
     Opaque,
     /// They are the same, and are not encrypted.
     Plaintext,
-    /// The writer encrypted them. The segments have receipts but no keys, and none is empty.
-    Encrypted(Box<om::Encryption>, Vec<Segment>),
+    /// The writer encrypted them. The segments have receipts but no keys, and none is empty. The last field is the
+    /// CRC32C of their plaintext, if all of it passed through the writer.
+    Encrypted(Box<om::Encryption>, Vec<Segment>, Option<u32>),
 }
 
 impl Content {
     /// Returns the encrypted segments, if any.
     pub fn segments(&self) -> &[Segment] {
         match self {
-            Self::Encrypted(_, segments) => segments,
+            Self::Encrypted(_, segments, _) => segments,
             Self::Opaque | Self::Plaintext => &[],
         }
     }
 
     /// Returns the encryption, if the writer encrypted the bytes.
     pub fn encryption(&self) -> Option<&om::Encryption> {
-        if let Self::Encrypted(encryption, _) = self { Some(encryption) } else { None }
+        if let Self::Encrypted(encryption, ..) = self { Some(encryption) } else { None }
+    }
+
+    /// Returns the CRC32C of the plaintext, if the writer encrypted it. The OM cannot derive it from the blocks.
+    pub const fn plaintext_crc32c(&self) -> Option<u32> {
+        if let Self::Encrypted(.., crc) = self { *crc } else { None }
     }
 
     /// Describes the content in the request that commits it.
@@ -47,7 +53,11 @@ impl Content {
         request.segments = self.segments().to_vec();
         request.is_plaintext = matches!(self, Self::Plaintext);
         if let Some(encryption) = self.encryption() {
-            request.meta.get_or_insert_default().encryption = Some(encryption.clone());
+            let meta = request.meta.get_or_insert_default();
+            meta.encryption = Some(encryption.clone());
+            if meta.checksum.is_none() {
+                meta.checksum = self.plaintext_crc32c().map(om::Checksum::from_crc32c);
+            }
         }
     }
 }
@@ -66,6 +76,7 @@ pub(super) struct ActiveSegment {
     encryption: om::Encryption,
     /// Its length counts the plaintext so far.
     segment: Segment,
+    plaintext_crc32c: u32,
     encryptor: FrameEncryptor,
 }
 
@@ -101,7 +112,7 @@ impl Cipher {
         let Some(encryption) = keys.encryption.clone() else { return Ok(Self::Off(Content::Plaintext)) };
         let mut segment = keys.segments.pop().ok_or_else(|| Error::internal("the OM issued no encryption key"))?;
         let encryptor = FrameEncryptor::new(FrameKey::from_bytes(&std::mem::take(&mut segment.key))?);
-        Ok(Self::Active(Box::new(ActiveSegment { encryption, segment, encryptor })))
+        Ok(Self::Active(Box::new(ActiveSegment { encryption, segment, plaintext_crc32c: 0, encryptor })))
     }
 
     /// Requests the key if it is still pending.
@@ -116,6 +127,18 @@ impl Cipher {
     /// Returns the number of bytes that were given to the encryptor, if there is one.
     pub fn plaintext_length(&self) -> Option<u64> {
         if let Self::Active(active) = self { Some(active.segment.length) } else { None }
+    }
+
+    /// Returns the CRC32C of the plaintext so far, if it is being encrypted.
+    pub fn plaintext_crc32c(&self) -> Option<u32> {
+        if let Self::Active(active) = self { Some(active.plaintext_crc32c) } else { None }
+    }
+
+    /// Adds `bytes` to the CRC32C of the plaintext. Call it once, before [`Cipher::next_stored`] consumes them.
+    pub fn add_to_checksum(&mut self, bytes: &[u8]) {
+        if let Self::Active(active) = self {
+            active.plaintext_crc32c = crc32c_combine(active.plaintext_crc32c, crc32c(bytes), bytes.len() as u64);
+        }
     }
 
     /// Consumes input from `bytes`. Returns the next bytes to store, or `None` once more input is needed.
@@ -138,9 +161,9 @@ impl Cipher {
             Self::Off(content) => Ok((None, content)),
             Self::Pending(_) => Err(no_key()),
             Self::Active(active) => {
-                let ActiveSegment { encryption, segment, encryptor } = *active;
+                let ActiveSegment { encryption, segment, plaintext_crc32c, encryptor } = *active;
                 let segments = if segment.length == 0 { Vec::new() } else { vec![segment] };
-                Ok((encryptor.finish(), Content::Encrypted(Box::new(encryption), segments)))
+                Ok((encryptor.finish(), Content::Encrypted(Box::new(encryption), segments, Some(plaintext_crc32c))))
             }
         }
     }
@@ -161,6 +184,11 @@ pub(super) struct FileKeys {
 impl FileKeys {
     pub fn new(lease: u64, is_encrypted: bool) -> Self {
         Self { is_encrypted, lease, unused: om::SegmentKeys::default() }
+    }
+
+    /// Returns whether the file is encrypted, as far as is known.
+    pub const fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 
     /// Creates the writer for the data of one sync.
@@ -270,13 +298,23 @@ impl Written {
             if part.inline.is_some() {
                 return Err(Error::invalid("cannot join a part that is stored inline"));
             }
-            let Hold { grants, content } = part.hold.clone();
+            let Hold { grants, content, shared } = part.hold.clone();
+            if let Some(mut shared) = shared {
+                shared.position += joined.blocks.len() as u32;
+                if joined.hold.shared.replace(shared).is_some() {
+                    return Err(Error::invalid("cannot join several parts that share blocks"));
+                }
+            }
+            let has_shared = joined.hold.shared.is_some();
             match (&mut joined.hold.content, content) {
                 (all, content) if index == 0 => *all = content,
-                (Content::Encrypted(first, all), Content::Encrypted(own, segments)) if *first == own => {
+                (Content::Encrypted(first, all, sum), Content::Encrypted(own, segments, crc)) if *first == own => {
                     all.extend(segments);
+                    *sum = sum.zip(crc).map(|(sum, crc)| crc32c_combine(sum, crc, part.length));
                 }
                 (Content::Plaintext, Content::Plaintext) | (Content::Opaque, Content::Opaque) => {}
+                // A gateway writes the ends of an unencrypted range with `Client::stored_writer`.
+                (Content::Plaintext, Content::Opaque) | (Content::Opaque, Content::Plaintext) if has_shared => {}
                 _ => return Err(Error::invalid("cannot join parts that do not have the same encryption")),
             }
             joined.hold.grants.extend(grants);
@@ -293,7 +331,8 @@ impl Written {
     /// Like [`Written::into_commit`], for the result of one [`Client::part_writer`] and [`Client::commit_part`].
     pub fn into_part(self, request: om::CommitPart) -> (om::CommitPart, Hold) {
         let length = self.stored_length();
-        let Self { length: plaintext_length, blocks, grants, hold, .. } = self;
+        let Self { length: plaintext_length, blocks, grants, mut hold, .. } = self;
+        let request = om::CommitPart { shared: hold.shared.take(), ..request };
         let Segment { salt, receipt, .. } = hold.content.segments().first().cloned().unwrap_or_default();
         (om::CommitPart { length, blocks, grants, salt, receipt, overhead: length - plaintext_length, ..request }, hold)
     }

@@ -12,6 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::call_state::CallState;
 use super::encrypt::FileKeys;
+use super::file_copy::SharedRange;
 use super::merge::{self, Schedule};
 use super::tail::Tail;
 use super::{KeyWriter, Unsynced, Written};
@@ -20,7 +21,7 @@ use crate::context::CallContext;
 use crate::read::decrypt::encryption_of;
 
 /// Timeout of each step. The file itself can stay open indefinitely.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between lease renewals: a third of the time after which another writer may take over the lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -60,15 +61,15 @@ async fn run_lease_renewal(inner: Weak<Inner>, holder: String, stop: Cancellatio
 /// # Ok(()) }
 /// ```
 pub struct FileWriter {
-    client: Client,
-    ctx: CallContext,
-    bucket: om::BucketInfo,
+    pub(super) client: Client,
+    pub(super) ctx: CallContext,
+    pub(super) bucket: om::BucketInfo,
     /// The id of the file lease, or 0 once the file is closed.
     lease: u64,
     /// Number of bytes that are visible to readers. It is 0 for an inline file, whose bytes must be written again.
     synced: u64,
     /// The file's inline bytes, until the first append writes them again.
-    inline: Bytes,
+    pub(super) inline: Bytes,
     /// The next commit replaces the file's contents instead of appending to them.
     is_replacing: bool,
     epoch: u64,
@@ -77,16 +78,27 @@ pub struct FileWriter {
     /// See [`FileWriter::set_time_at_close`].
     sets_time_at_close: bool,
     crc_format: Option<om::CrcFormat>,
-    keys: FileKeys,
-    writer: Option<KeyWriter>,
+    pub(super) keys: FileKeys,
+    /// The data since the last sync that precedes the data of `writer`, if it includes shared blocks.
+    pub(super) shared: Option<Box<SharedRange>>,
+    pub(super) writer: Option<KeyWriter>,
     is_narrow: bool,
-    tail: Tail,
+    pub(super) tail: Tail,
     /// The name under which the lease is held. If it is unknown, blocks are merged only from `tail`.
     holder: Option<String>,
     merge_schedule: Schedule,
-    calls: CallState,
+    pub(super) calls: CallState,
     /// Stops the lease renewal on drop. It is `None` if another client holds and renews the lease.
     renewal: Option<DropGuard>,
+}
+
+/// The last blocks of a file, which a commit replaces with a copy that may have new bytes after it.
+#[derive(Clone, Copy)]
+pub(super) struct ReplacedTail {
+    blocks: u32,
+    length: u64,
+    /// The CRC32C of the new bytes, if there are any and the file is encrypted.
+    added_crc32c: Option<u32>,
 }
 
 impl Drop for FileWriter {
@@ -187,6 +199,7 @@ impl Client {
             concat: 0,
             sets_time_at_close: false,
             crc_format: None,
+            shared: None,
             writer: None,
             is_narrow: false,
             tail: Tail::default(),
@@ -269,7 +282,7 @@ impl FileWriter {
         let Some((count, written)) = copied else { return Ok(()) };
         // ORDER: clear the tail first, because a commit that fails or is cancelled may still replace its blocks.
         self.tail.clear();
-        let replaced = (count, written.length);
+        let replaced = ReplacedTail { blocks: count, length: written.length, added_crc32c: None };
         self.commit(Some(written), false, Some(replaced)).await
     }
 
@@ -316,6 +329,9 @@ impl FileWriter {
 
     /// Returns where the data is that was written since the last sync.
     pub fn unsynced(&mut self) -> Unsynced {
+        if self.shared.is_some() {
+            return Unsynced::Elsewhere;
+        }
         self.writer.as_mut().map_or(Unsynced::Buffered, KeyWriter::unsynced)
     }
 
@@ -343,7 +359,7 @@ impl FileWriter {
         self.keys.writer(&self.client, &self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None).await
     }
 
-    async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
+    pub(super) async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
@@ -370,6 +386,11 @@ impl FileWriter {
     /// affect data that was synced earlier.
     pub async fn sync(&mut self) -> Result<(), Error> {
         self.calls.check()?;
+        if let Some(shared) = self.shared.take() {
+            self.calls.begin()?;
+            let outcome = Box::pin(self.commit_shared(*shared, false)).await;
+            return self.calls.end(outcome);
+        }
         let Some(writer) = self.writer.take() else { return Ok(()) };
         self.calls.begin()?;
         let outcome = self.sync_block(writer).await;
@@ -387,7 +408,9 @@ impl FileWriter {
         let merge = if is_first { None } else { self.tail.plan() };
         if let Some(merge) = merge {
             let written = self.write_merged_block(&merge.fragments).await?;
-            let outcome = self.commit(Some(written), false, Some((merge.blocks, merge.length))).await;
+            let added_crc32c = writer.cipher.plaintext_crc32c();
+            let replaced = ReplacedTail { blocks: merge.blocks, length: merge.length, added_crc32c };
+            let outcome = self.commit(Some(written), false, Some(replaced)).await;
             match outcome {
                 // Replaced blocks that a snapshot retains count against the quota, so a plain append may still fit.
                 Err(error) if matches!(error.code, ErrorCode::ContainsSnapshot | ErrorCode::QuotaExceeded) => {
@@ -431,6 +454,9 @@ impl FileWriter {
     /// The same as [`FileWriter::sync`].
     pub async fn close(mut self) -> Result<(), Error> {
         self.calls.check()?;
+        if let Some(shared) = self.shared.take() {
+            return Box::pin(self.commit_shared(*shared, true)).await;
+        }
         let written = match self.writer.take() {
             Some(mut writer) => {
                 if self.synced != 0 {
@@ -471,29 +497,29 @@ impl FileWriter {
         self.close().await
     }
 
-    /// Commits `written` to the file. `replaced_tail` is the number and total length of the last blocks that it
-    /// replaces.
-    async fn commit(
+    /// Commits `written` to the file, at its end or in place of its last blocks.
+    pub(super) async fn commit(
         &mut self,
         written: Option<Written>,
         close: bool,
-        replaced_tail: Option<(u32, u64)>,
+        replaced_tail: Option<ReplacedTail>,
     ) -> Result<(), Error> {
-        let (replaces, replaced_length) = replaced_tail.unwrap_or_default();
-        let offset = self.synced - replaced_length;
         let written = written.unwrap_or_default();
+        let nothing = ReplacedTail { blocks: 0, length: 0, added_crc32c: written.hold.content.plaintext_crc32c() };
+        let ReplacedTail { blocks: replaces, length: replaced_length, added_crc32c } = replaced_tail.unwrap_or(nothing);
+        let offset = self.synced - replaced_length;
         let stored_length = written.stored_length();
         // `hold` keeps the grants alive until the sync returns.
-        let Written { length, blocks, grants, inline, crc32c, hold } = written;
+        let Written { length, blocks, grants, inline, crc32c, mut hold } = written;
         let request = om::SyncFile {
             bucket: self.bucket.address.clone(),
             lease: self.lease,
             offset,
             length: stored_length,
             segments: hold.content.segments().to_vec(),
-            shared: None,
-            added_crc32c: None,
-            added_length: 0,
+            shared: hold.shared.take(),
+            added_crc32c,
+            added_length: added_crc32c.map_or(0, |_| length - replaced_length),
             blocks,
             grants,
             is_inline: inline.is_some(),

@@ -23,6 +23,7 @@ mod block_writer;
 mod budget;
 mod call_state;
 mod encrypt;
+mod file_copy;
 mod file_writer;
 mod health;
 mod key_writer;

@@ -25,14 +25,30 @@ pub struct Written {
 }
 
 impl Written {
+    /// Returns the data that `shared` names. `crc32c` covers its stored bytes. If they are encrypted, `encrypted` has
+    /// the copy's encryption, its segments and the CRC32C of their plaintext.
+    pub(crate) fn of_shared(
+        shared: om::SharedBlocks,
+        crc32c: u32,
+        encrypted: Option<(om::Encryption, Vec<om::Segment>, Option<u32>)>,
+    ) -> Self {
+        let content = encrypted.map_or(Content::Plaintext, |(encryption, segments, plaintext_crc32c)| {
+            Content::Encrypted(Box::new(encryption), segments, plaintext_crc32c)
+        });
+        let length = shared.length;
+        let hold = Hold { grants: Vec::new(), content, shared: Some(Box::new(shared)) };
+        Self { length, crc32c, hold, ..Self::default() }
+    }
+
     /// Fills in the data and the encryption of `request`, in which the caller has set the bucket, key and metadata.
     ///
     /// Keep the returned [`Hold`] until [`Client::commit_key`](crate::Client::commit_key) returns. Bind it to a name
     /// such as `_hold`, because `_` drops it immediately.
     pub fn into_commit(self, mut request: om::CommitKey) -> (om::CommitKey, Hold) {
         let length = self.stored_length();
-        let Self { blocks, grants, inline, crc32c, hold, .. } = self;
+        let Self { blocks, grants, inline, crc32c, mut hold, .. } = self;
         hold.content.describe(&mut request);
+        request.shared = hold.shared.take();
         let inline_crc32c = inline.is_some().then_some(crc32c);
         let is_inline = inline.is_some();
         let inline = inline.unwrap_or_default();
@@ -46,11 +62,14 @@ pub struct Hold {
     pub(super) grants: Vec<GrantHold>,
     /// How the data is encrypted. It is here because programs build [`Written`] by literal.
     pub(super) content: Content,
+    /// The blocks of another object that the data includes besides [`Written::blocks`].
+    pub(super) shared: Option<Box<om::SharedBlocks>>,
 }
 
 impl Clone for Hold {
     fn clone(&self) -> Self {
-        Self { grants: self.grants.iter().map(GrantHold::share).collect(), content: self.content.clone() }
+        let grants = self.grants.iter().map(GrantHold::share).collect();
+        Self { grants, content: self.content.clone(), shared: self.shared.clone() }
     }
 }
 

@@ -12,7 +12,7 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::common::v1::{Block, BlockRange, LocatedBlock, NodeAddress, Token};
 use ozone_proto::om::v1::{
     DirectoryEntry, Empty, EntryList, FailedWriteReply, FileOpened, Grant, KeyFound, KeyInfo, OmRequest, OmResponse,
-    ReportFailedWrite, ShardMap, UploadInfo, UploadList, om_request, om_response,
+    ReportFailedWrite, ShardMap, SyncFile, UploadInfo, UploadList, om_request, om_response,
 };
 use ozone_rpc::session::{CallHandler, IncomingCall};
 use parking_lot::Mutex;
@@ -54,6 +54,8 @@ pub struct OmState {
     pub holders: Vec<String>,
     /// Number of requests that closed a file.
     pub closed: usize,
+    /// All `SyncFile` requests. Those that share blocks fail.
+    pub syncs: Vec<SyncFile>,
 }
 
 pub struct FakeOm {
@@ -265,7 +267,12 @@ impl FakeOm {
                 Ok(om_response::Op::FileOpened(FileOpened { info: Some(KeyInfo::default()), ..FileOpened::default() }))
             }
             om_request::Op::SyncFile(request) => {
-                self.state.lock().closed += usize::from(request.close);
+                let mut state = self.state.lock();
+                state.syncs.push(request.clone());
+                if request.shared.is_some() {
+                    return Err(Error::new(ErrorCode::SourceChanged, "the source has other blocks"));
+                }
+                state.closed += usize::from(request.close);
                 Ok(om_response::Op::KeyCommitted(Default::default()))
             }
             om_request::Op::ListEntries(_) => {

@@ -2,6 +2,7 @@
 
 mod clock;
 mod cluster;
+mod copy;
 mod degraded;
 mod fake_datanode;
 mod fake_om;

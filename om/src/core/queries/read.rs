@@ -18,6 +18,7 @@ use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
 use crate::core::files::storage::PathPolicies;
+use crate::core::keys::checksum::{self, Search};
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption;
 use crate::core::site::queue::copy_status;
@@ -163,6 +164,8 @@ pub(crate) struct KeyDetails {
     pub segments: Vec<om::Segment>,
     /// The durability with which the blocks were written.
     pub durability: common::Durability,
+    /// Whether another store may have asserted the ETag.
+    pub has_foreign_etag: bool,
 }
 
 /// The result of [`find_key`]: a key's row and its bucket's row.
@@ -281,6 +284,16 @@ pub(crate) fn describe_range(
     let part_count = if request.only_range && row.is_multipart() { row.content.etag_parts } else { 0 };
     let info = key_info(name.to_shared(), row, bucket, true);
     let mut info = om::KeyInfo { delete_marker: *is_marker, parts, part_count, ..info };
+    // A lookup of all blocks has read all parts anyway.
+    let is_whole = request.want_data && range.start == 0 && range.end >= info.length;
+    info.meta.get_or_insert_default().checksum = match request.want_checksum || is_whole {
+        _ if *is_marker => None,
+        false => checksum::of_row(row),
+        true => match checksum::of_object(view, id, row, parts_max)? {
+            Search::Done(checksum) => checksum,
+            Search::TooManyParts => return Ok(None),
+        },
+    };
     if *in_snapshot {
         // The snapshot path already identifies the version, and cannot be combined with a version id.
         info.version.clear();
@@ -300,6 +313,8 @@ pub(crate) fn describe_range(
         inline_crc32c,
         segments,
         durability: durability(bucket),
+        // A restore keeps the ETag of its source, but not its origin.
+        has_foreign_etag: row.is_copy() || row.origin.mirrored != 0 || row.content.restored_from != 0,
     }))
 }
 
@@ -339,7 +354,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         generation: row.client_generation(),
         created_ms: row.metadata.modified_ms,
         modified_ms: row.metadata.modified_ms,
-        meta: Some(row.object_meta(full)),
+        meta: Some(om::ObjectMeta { checksum: checksum::in_status(row), ..row.object_meta(full) }),
         replication: row.replication().to_string(),
         parts: Vec::new(),
         part_count: 0,
@@ -373,7 +388,7 @@ pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -
         generation: row.client_generation(),
         restored_from: row.content.restored_from,
         modified_ms: row.metadata.modified_ms,
-        meta: Some(row.object_meta(false)),
+        meta: Some(om::ObjectMeta { checksum: checksum::in_listing(&row), ..row.object_meta(false) }),
         owner: if row.metadata.owner.is_empty() { bucket.owner.clone() } else { row.metadata.owner },
         ..om::KeyInfo::default()
     }
