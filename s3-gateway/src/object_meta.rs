@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::USER_METADATA_MAX;
 use ozone_common::tag::{self, OBJECT_TAGS_MAX};
-pub(crate) use ozone_s3::header::{NOT_COPIED, REDIRECT, STORAGE_CLASS};
+pub(crate) use ozone_s3::header::{REDIRECT, STORAGE_CLASS};
 pub(crate) use ozone_s3::upload::STORAGE_CLASSES;
 
 use crate::encryption::put_encryption_headers;

@@ -7,7 +7,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
 use ozone_common::env::Rng;
 use ozone_common::keyring::KeyRing;
-use ozone_encryption::{DataKey, FrameEncryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, wrap};
+use ozone_encryption::{DataKey, FrameEncryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, segment, wrap};
 use ozone_kms::{Kms, KmsError};
 
 use super::headers::{CustomerKey, EncryptionMode};
@@ -58,6 +58,25 @@ impl Keyring {
     /// Generates a random salt for a new object or part.
     pub fn generate_salt(&self) -> Bytes {
         ozone_encryption::generate_salt(&*self.rng)
+    }
+
+    /// Wraps the keys of `segments`, which belong to an object with the key `from`, for a copy that has the key `to`.
+    ///
+    /// # Errors
+    /// `Corrupt` if a key that is already wrapped is damaged.
+    pub fn wrap_segments(
+        &self,
+        segments: &mut [om::Segment],
+        from: &EncryptionKey,
+        to: &EncryptionKey,
+    ) -> Result<(), Error> {
+        segment::derive_keys(segments, &(0..u64::MAX), &from.data_key, &from.encryption.context)?;
+        for segment in segments {
+            let key = std::mem::take(&mut segment.key);
+            segment.salt = FrameKey::wrap(&to.data_key, &key, &to.encryption.context, &*self.rng)?;
+            segment.receipt = cluster_key::receipt(&self.cluster_keys, &segment.salt)?;
+        }
+        Ok(())
     }
 
     /// Generates a data key for a new object that `user` writes.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
 use ozone_client::upload::Sink;
-use ozone_client::{CallContext, Written};
+use ozone_client::{CallContext, Written, as_stored};
 use ozone_common::Error;
 use ozone_encryption::{FrameDecryptor, FrameEncryptor, segment};
 
@@ -28,21 +28,23 @@ pub(crate) enum PlaintextReader<R> {
 }
 
 impl<R> PlaintextReader<R> {
-    /// Creates a reader for the plaintext `range` of an encrypted object. `reader` is called with the corresponding
-    /// range of ciphertext.
+    /// Creates a reader for `range` of an object, which `key` decrypts if it is encrypted. `reader` is called with the
+    /// lookup and the range of the stored bytes.
     ///
     /// # Errors
     /// The errors of `reader` and of [`FrameDecryptor::new`].
-    pub fn decrypting(
+    pub fn new(
         found: &om::KeyFound,
-        key: &EncryptionKey,
+        key: Option<&EncryptionKey>,
         range: Range<u64>,
-        reader: impl FnOnce(Range<u64>) -> Result<R, Error>,
+        reader: impl FnOnce(&om::KeyFound, Range<u64>) -> Result<R, Error>,
     ) -> Result<Self, Error> {
+        let Some(key) = key else { return reader(found, range).map(Self::Plain) };
         let mut segments = segment::list(found);
         segment::derive_keys(&mut segments, &range, &key.data_key, &key.encryption.context)?;
         let (decryptor, stored_range) = FrameDecryptor::new(&segments, &range)?;
-        Ok(Self::Decrypting { reader: reader(stored_range)?, decryptor: Box::new(decryptor), window: 0 })
+        let reader = reader(&as_stored(found.clone()), stored_range)?;
+        Ok(Self::Decrypting { reader, decryptor: Box::new(decryptor), window: 0 })
     }
 }
 

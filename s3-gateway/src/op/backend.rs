@@ -4,10 +4,12 @@
 
 use std::future::Future;
 use std::ops::Range;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
+use ozone_client::read::ReadLease;
 use ozone_client::upload::{Cluster, Sink};
 use ozone_client::{CallContext, Client, KeyReader, KeyWriter, Written};
 use ozone_common::Error;
@@ -73,6 +75,10 @@ macro_rules! backend {
                 found: &om::KeyFound,
                 range: Range<u64>,
             ) -> Result<Self::Reader, Error>;
+            /// See `Client::lease`. A backend without tokens needs no lease.
+            fn lease(&self, _found: &om::KeyFound, _range: Range<u64>) -> Option<Arc<ReadLease>> {
+                None
+            }
             /// See `Client::leased_reader`. The reader has its own lease. A backend without tokens needs none.
             fn leased_reader(
                 &self,
@@ -125,6 +131,9 @@ macro_rules! backend {
             ) -> Result<KeyReader, Error> {
                 Client::reader(self, ctx, bucket, found, range)
             }
+            fn lease(&self, found: &om::KeyFound, range: Range<u64>) -> Option<Arc<ReadLease>> {
+                Some(Client::lease(self, found, range))
+            }
             fn leased_reader(
                 &self,
                 ctx: &CallContext,
@@ -132,7 +141,7 @@ macro_rules! backend {
                 found: &om::KeyFound,
                 range: Range<u64>,
             ) -> Result<KeyReader, Error> {
-                Client::leased_reader(self, ctx, bucket, found, range.clone(), self.lease(found, range))
+                Client::leased_reader(self, ctx, bucket, found, range.clone(), Client::lease(self, found, range))
             }
         }
     };

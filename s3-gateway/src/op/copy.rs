@@ -1,22 +1,26 @@
 //! CopyObject, and the source handling that it shares with UploadPartCopy (S3 API, "CopyObject").
 //!
-//! A block belongs to exactly one key, so a copy reads and rewrites the data. The data streams through the gateway in a
-//! bounded window of chunks.
+//! This file decides what is copied and with which metadata. [`super::copy_data`] shares or copies the data.
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use http::HeaderMap;
+use ozone_client::copy::{HEADERS_NOT_INHERITED, Inherit, inherited_meta};
 use ozone_client::proto::om::v1 as om;
+use ozone_client::read::ReadLease;
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
 use ozone_s3::etag::ETag;
+use ozone_s3::upload::DataDigests;
+use parking_lot::Mutex;
 
-use super::backend::{Backend, ObjectReader};
+use super::backend::Backend;
+use super::copy_data::DataCopy;
 use super::error_details::name_missing;
 use super::get::encryption_of;
 use super::lifecycle::put_expiration;
@@ -25,7 +29,7 @@ use super::put::{StoredBody, finish_upload};
 use super::version::{put_new_version, put_source_version, version_id};
 use super::{Admission, ObjectRef, Request, write_checksum};
 use crate::access;
-use crate::body::{Algorithm, DigestOptions, Digester};
+use crate::body::Algorithm;
 use crate::condition::{ConditionResult, ReadConditions};
 use crate::encryption::{EncryptionKey, customer_key_for_source, put_new_encryption_headers, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
@@ -94,11 +98,33 @@ impl CopySource {
 pub(super) struct ResolvedSource {
     pub source: CopySource,
     /// The source object, and the authorization with which it is read.
-    object: ObjectRef,
-    found: om::KeyFound,
+    pub object: ObjectRef,
+    pub found: om::KeyFound,
     pub info: om::KeyInfo,
     /// The decryption key, if the source is encrypted.
-    lock: Option<EncryptionKey>,
+    pub lock: Option<EncryptionKey>,
+    /// Keeps the data readable if the source is overwritten or deleted before the copy is committed.
+    _lease: Option<Arc<ReadLease>>,
+}
+
+/// Who chooses the ID of a copy's version. The early response and the commit must agree on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VersionChoice {
+    Open,
+    /// The early response has this ID.
+    Sent(u128),
+    /// A commit without an ID has started.
+    ByOm,
+}
+
+impl VersionChoice {
+    /// Makes `choice` the choice if it is still open. Returns the ID that the commit must use, if any.
+    fn decide(&mut self, choice: Self) -> Option<u128> {
+        if *self == Self::Open {
+            *self = choice;
+        }
+        if let Self::Sent(version) = *self { Some(version) } else { None }
+    }
 }
 
 /// Whether a copy takes its metadata or tags from the source or from the request.
@@ -158,57 +184,16 @@ impl<B: Backend> ObjectService<B> {
         };
         match conditions.evaluate(&ETag::from_key(&info), info.modified_ms) {
             ConditionResult::Satisfied => {
+                let lease = self.shared.client.lease(&found, range.cloned().unwrap_or(0..info.length));
                 let customer = customer_key_for_source(headers)?;
                 let purpose = (&object, ozone_iam::ServiceAction::Decrypt);
                 let lock = self.existing_key(request, purpose, encryption_of(&info), customer.as_ref()).await?;
-                Ok(ResolvedSource { source, object, found, info, lock })
+                Ok(ResolvedSource { source, object, found, info, lock, _lease: lease })
             }
             ConditionResult::NotModified if conditions.if_none_match.is_some() => failed("If-None-Match"),
             ConditionResult::NotModified => failed("If-Modified-Since"),
             ConditionResult::Failed(name) => failed(name),
         }
-    }
-
-    /// Copies a byte range of the source into new blocks of the destination bucket, without committing them.
-    ///
-    /// # Errors
-    /// The errors of the upload, the reader and the writer.
-    pub(super) async fn store_copy(
-        &self,
-        destination: &ObjectRef,
-        commit: om::authorize::Op,
-        bucket: &om::BucketInfo,
-        resolved: &ResolvedSource,
-        range: Range<u64>,
-        algorithm: Algorithm,
-        lock: Option<&EncryptionKey>,
-    ) -> S3Result<StoredBody<B>> {
-        let length = range.end - range.start;
-        let mut upload = self.uploads.begin(&self.shared.client, &destination.ctx, commit, Some(length)).await?;
-        self.shared.client.await_placement(&destination.ctx, bucket, Some(length)).await?;
-        let _reservation = self.shared.reserve_copy(length).await?;
-        let source = resolved.object.address();
-        let mut reader =
-            self.open_reader(&resolved.object.ctx, &source, &resolved.found, range, resolved.lock.as_ref())?;
-        let (mut writer, salt) = self.open_writer(&destination.ctx, bucket, Some(length), lock)?;
-        let required_digests = DigestOptions { md5: true, stored: Some(algorithm), ..DigestOptions::default() };
-        let mut digester = Digester::new(required_digests, self.shared.md5.clone());
-        while let Some(bytes) = reader.next().await? {
-            digester.ready().await?;
-            digester.push(&bytes);
-            upload.write(&mut writer, bytes).await?;
-        }
-        if digester.length() != length {
-            return Err(Error::internal(format!(
-                "the copy source ended after {} of {length} bytes",
-                digester.length()
-            ))
-            .into());
-        }
-        let digests = digester.finish().await?.to_store()?;
-        let written = writer.finish(&destination.ctx.renewed(self.shared.timeout())).await?;
-        let overhead = written.length - length;
-        Ok(StoredBody { upload, written, digests, client_checksum: None, salt, overhead, length })
     }
 
     /// Creates an object by copying another object's data.
@@ -224,7 +209,7 @@ impl<B: Backend> ObjectService<B> {
             && resolved.source.key == destination.key
             && resolved.source.version.is_empty();
         let changes = directive == Directive::Replace
-            || object_meta::NOT_COPIED.into_iter().any(|name| request.headers.contains_key(name))
+            || HEADERS_NOT_INHERITED.into_iter().any(|name| request.headers.contains_key(name))
             || requested_encryption(&request.headers)?.is_some();
         if to_itself && !changes {
             return Err(S3Error::new(
@@ -236,36 +221,23 @@ impl<B: Backend> ObjectService<B> {
             let message = format!("the copy source exceeds the maximum of {PUT_LENGTH_MAX} bytes; use UploadPartCopy");
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
-        let source_meta = resolved.info.meta.clone().unwrap_or_default();
-        let from_source = source_meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
+        let inherit = Inherit { metadata: directive == Directive::Copy, tags: tagging == Directive::Copy };
+        let inherited = inherited_meta(&resolved.info, inherit)?;
+        let from_source = inherited.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
         let algorithm = requested.or(from_source).unwrap_or(Algorithm::DEFAULT);
-        let tags = if tagging == Directive::Copy { source_meta.tags } else { request_meta.tags.clone() };
-        let mut meta = match directive {
-            Directive::Replace => request_meta,
-            Directive::Copy => {
-                let mut headers = source_meta.headers;
-                for name in object_meta::NOT_COPIED {
-                    headers.remove(name);
-                    if let Some(text) = request_meta.headers.get(name) {
-                        headers.insert(name.to_owned(), text.clone());
-                    }
-                }
-                om::ObjectMeta { headers, user: source_meta.user, lock: request_meta.lock, ..Default::default() }
-            }
-        };
-        if tagging == Directive::Copy && !tags.is_empty() {
+        let mut meta = new_meta(request_meta, inherited, inherit);
+        if inherit.tags && !meta.tags.is_empty() {
             let version = &resolved.source.version;
             let action = access::action(Op::GetObjectTagging, !version.is_empty());
             self.access.authorize_on_found_object(&request, &resolved.object, action, &resolved.info, version).await?;
         }
         let bucket = self.shared.bucket(&request, &destination.bucket).await?;
-        if tagging == Directive::Copy && (request.headers.contains_key(object_meta::TAGGING) || !tags.is_empty()) {
+        if inherit.tags && (request.headers.contains_key(object_meta::TAGGING) || !meta.tags.is_empty()) {
             // The new object's tags are known only now, so authorize again for policies with conditions on tags.
-            request.extras.tags = Some(tags.clone());
+            request.extras.tags = Some(meta.tags.clone());
             self.access.authorize_also(&mut request, &bucket, Action::PutObject, &destination.key)?;
             destination = self.shared.target_object(&request)?;
         }
-        meta.tags = tags;
         self.permissions.apply_ownership(&request, &bucket, &destination.key, &mut meta).await?;
         let lock = self.new_object_key(&request, &bucket).await?;
         let write_bucket = self.apply_storage_class(&bucket, &mut meta)?.into_owned();
@@ -277,26 +249,22 @@ impl<B: Backend> ObjectService<B> {
         // A slow copy sends its headers before its modification time is known. The expiration then counts from now.
         let mut early_headers = headers.clone();
         put_expiration(&mut early_headers, &bucket, &destination.key, length, &tags, self.shared.env.clock.now_ms());
-        // The early response or the commit sets this, whichever comes first, so both use the same version ID.
-        let assigned_version = Arc::new(OnceLock::<Option<u128>>::new());
+        let choice = Arc::new(Mutex::new(VersionChoice::Open));
         let service = self.clone();
-        let version = assigned_version.clone();
+        let version = choice.clone();
         let work = async move {
             let commit = destination.planned_commit(&meta, conditions.clone(), Origin::Put);
-            let key = lock.as_ref();
-            let stored =
-                service.store_copy(&destination, commit, &write_bucket, &resolved, 0..length, algorithm, key).await?;
-            meta.encryption = stored.encryption(lock.as_ref());
-            stored.digests.describe(&mut meta);
-            let origin = Origin::Copy { version: *version.get_or_init(|| None) };
-            let committed = service.commit(&destination, &write_bucket, stored.written, meta, conditions, origin).await;
-            let committed = finish_upload(stored.upload, committed)?;
+            let (source, range, key) = (&resolved, 0..length, lock.as_ref());
+            let copy =
+                DataCopy { source, range, destination: &destination, commit, bucket: &write_bucket, algorithm, key };
+            let commit = |stored| service.commit_copy(&copy, stored, meta.clone(), conditions.clone(), &version);
+            let (committed, digests) = service.copy_data(&copy, commit).await?;
             put_new_version(&mut headers, &committed.version);
             put_expiration(&mut headers, &bucket, &destination.key, length, &tags, committed.modified_ms);
             let result = document("CopyObjectResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
-                out.text("ETag", &stored.digests.etag().quoted());
-                write_checksum(out, Some(&stored.digests.checksum.to_om()), true);
+                out.text("ETag", &digests.etag().quoted());
+                write_checksum(out, Some(&digests.checksum.to_om()), true);
             });
             Ok::<_, S3Error>(Response::xml(result).with_headers(headers))
         };
@@ -312,7 +280,7 @@ impl<B: Backend> ObjectService<B> {
         };
         match assigned {
             Ok(None) => {}
-            Ok(Some(version)) if assigned_version.set(Some(version)).is_ok() => {
+            Ok(Some(version)) if choice.lock().decide(VersionChoice::Sent(version)).is_some() => {
                 put_new_version(&mut early_headers, &format!("{version:032x}"));
             }
             // The commit has already started, and will return the version ID.
@@ -323,6 +291,28 @@ impl<B: Backend> ObjectService<B> {
             }
         }
         Ok(Response::deferred(request.id, work).with_headers(early_headers))
+    }
+
+    /// Commits the data of a CopyObject.
+    async fn commit_copy(
+        &self,
+        copy: &DataCopy<'_>,
+        stored: StoredBody<B>,
+        mut meta: om::ObjectMeta,
+        conditions: Option<om::Conditions>,
+        choice: &Mutex<VersionChoice>,
+    ) -> S3Result<(om::KeyCommitted, DataDigests)> {
+        // The segments of shared blocks replace the salt and the overhead.
+        meta.encryption = stored.encryption(copy.key);
+        stored.digests.describe(&mut meta);
+        let version = choice.lock().decide(VersionChoice::ByOm);
+        let origin = Origin::Copy { version };
+        let committed = self.commit(copy.destination, copy.bucket, stored.written, meta, conditions, origin).await;
+        if committed.is_err() && version.is_none() {
+            // Copying the bytes instead may be slow enough for an early response.
+            *choice.lock() = VersionChoice::Open;
+        }
+        Ok((finish_upload(stored.upload, committed)?, stored.digests))
     }
 
     /// Chooses the ID of the version that a request will create, in the format of `CommitKey.version`. Returns `None`
@@ -348,6 +338,19 @@ impl<B: Backend> ObjectService<B> {
         };
         Ok(Some((u128::from(generation) << 64) | u128::from(self.shared.env.rng.next_u64())))
     }
+}
+
+/// Returns the metadata of a copy without its digests: what it inherits, and for the rest what the request sets.
+fn new_meta(mut requested: om::ObjectMeta, inherited: om::ObjectMeta, inherit: Inherit) -> om::ObjectMeta {
+    if inherit.metadata {
+        requested.headers.retain(|name, _| HEADERS_NOT_INHERITED.contains(&name.as_str()));
+        requested.headers.extend(inherited.headers);
+        requested.user = inherited.user;
+    }
+    if inherit.tags {
+        requested.tags = inherited.tags;
+    }
+    requested
 }
 
 /// Parses the `x-amz-checksum-algorithm` header.

@@ -48,6 +48,8 @@ pub(crate) struct State {
     pub write_gate: Option<CancellationToken>,
     /// If set, the next commit fails with this error.
     pub fail_commit: Option<Error>,
+    /// Whether lookups offer a block to share. The commit that names it must be made to fail.
+    pub is_shareable: bool,
     /// If set, every `Authorize` fails with this error.
     pub fail_authorize: Option<Error>,
     /// The reports of access logs, in order.
@@ -449,7 +451,13 @@ impl Backend for FakeBackend {
         }
         let is_inline = inline_max != 0 && info.length <= inline_max.into();
         let inline = if is_inline { state.data[&info.content].clone() } else { Bytes::new() };
-        Ok(om::KeyFound { info: Some(info), settings, inline, is_inline, ..Default::default() })
+        let block = Some(common::Block { id: 1, length: info.length, ..Default::default() });
+        let mut found = om::KeyFound { info: Some(info), settings, inline, is_inline, ..Default::default() };
+        if state.is_shareable {
+            found.blocks.push(common::LocatedBlock { block, ..Default::default() });
+            found.set_shareable(common::Durability::Disk);
+        }
+        Ok(found)
     }
 
     async fn list_keys(&self, ctx: &CallContext, request: om::ListKeys) -> Result<om::KeyList, Error> {

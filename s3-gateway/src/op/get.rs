@@ -2,8 +2,8 @@
 
 use http::StatusCode;
 use http::header::{self, HeaderValue};
+use ozone_client::CallContext;
 use ozone_client::proto::om::v1 as om;
-use ozone_client::{CallContext, as_stored};
 use ozone_common::{Error, ErrorCode};
 use ozone_s3::etag::ETag;
 use ozone_s3::range::{ByteRange, NotSatisfiable};
@@ -187,15 +187,7 @@ impl<B: Backend> ObjectService<B> {
         range: Range<u64>,
         lock: Option<&EncryptionKey>,
     ) -> Result<PlaintextReader<B::Reader>, Error> {
-        match lock {
-            Some(lock) => {
-                let stored = as_stored(found.clone());
-                PlaintextReader::decrypting(found, lock, range, |range| {
-                    self.shared.client.reader(ctx, bucket, &stored, range)
-                })
-            }
-            None => self.shared.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
-        }
+        PlaintextReader::new(found, lock, range, |found, range| self.shared.client.reader(ctx, bucket, found, range))
     }
 
     async fn lookup_for_read(
@@ -209,7 +201,10 @@ impl<B: Backend> ObjectService<B> {
         let selection =
             if may_be_whole && matches!(selection, Selection::Range(_)) { Selection::Whole } else { selection };
         let version = version_of(&request.query)?;
-        let lookup = om::LookupKey { want_data, version: version.to_owned(), markers: true, ..selection.lookup() };
+        let want_checksum = object::wants_checksum(&request.headers) && !matches!(selection, Selection::Range(_));
+        let version_id = version.to_owned();
+        let lookup =
+            om::LookupKey { want_data, want_checksum, version: version_id, markers: true, ..selection.lookup() };
         reject_delete_marker(self.access.lookup_authorized(request, action(request), object, lookup).await?, version)
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   put      body ──▶ writer (datanodes) ──▶ verify length and digests ──▶ commit (OM)
 //!   get      lookup (OM) ──▶ conditions, range ──▶ reader (datanodes) ──▶ first byte ──▶ response ──▶ rest
-//!   copy     lookup ──▶ reader ──▶ hashes, writer ──▶ commit
+//!   copy     lookup ──▶ plan ──▶ reader, hashes and writer, as far as needed ──▶ commit
 //!   others   one call to the OM, whose reply becomes response headers or an XML document
 //! ```
 //! A write is invisible until it is committed, and is committed only after it is verified. If an operation is dropped
@@ -28,6 +28,7 @@ mod class;
 #[cfg(test)]
 mod condition_key_test;
 mod copy;
+mod copy_data;
 mod cors;
 mod delete;
 pub mod documents;
@@ -83,8 +84,6 @@ mod website;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::HeaderMap;
 use ozone_client::CallContext;
@@ -93,6 +92,7 @@ use ozone_common::Error;
 use ozone_common::name::{BucketName, KeyName};
 use ozone_common::telemetry::Protocol;
 use ozone_iam::Action;
+use ozone_s3::checksum::checksum_text;
 
 pub(crate) use self::authorize::Admission;
 pub(crate) use self::backend::{Backend, ObjectReader, ObjectWriter};
@@ -260,16 +260,6 @@ impl ObjectRef {
         let key = self.key.clone();
         om::authorize::Op::CommitKey(om::CommitKey { bucket, key, meta, conditions, ..origin.to_commit() })
     }
-}
-
-/// Formats a checksum for headers and documents. A composite checksum has the number of parts as a suffix.
-fn checksum_text(checksum: &om::Checksum) -> String {
-    let mut text = STANDARD.encode(&checksum.value);
-    if checksum.composite && checksum.parts != 0 {
-        text.push('-');
-        text.push_str(&checksum.parts.to_string());
-    }
-    text
 }
 
 const fn checksum_type(composite: bool) -> &'static str {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use http::HeaderMap;
 use http::header::HeaderValue;
 use ozone_client::proto::om::v1 as om;
@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 
 use super::backend::Backend;
 use super::copy::requested_algorithm;
+use super::copy_data::DataCopy;
 use super::lifecycle::{put_abort_date, put_expiration};
 use super::object::{self, CHECKSUM_TYPE, put_checksum, put_etag};
 use super::put::{StoredBody, finish_upload, too_large};
@@ -291,10 +292,14 @@ impl<B: Backend> ObjectService<B> {
         put_upload_version(&mut headers, &bucket, &part.upload);
         let work = async move {
             let commit = om::authorize::Op::CommitPart(part.clone());
-            let stored =
-                self.store_copy(&object, commit, &bucket, &source, range, kind.algorithm, lock.as_ref()).await?;
-            let digests = stored.digests;
-            let committed = self.commit_part(&object, part, stored).await?;
+            let (algorithm, key) = (kind.algorithm, lock.as_ref());
+            let copy =
+                DataCopy { source: &source, range, destination: &object, commit, bucket: &bucket, algorithm, key };
+            let commit = |stored: StoredBody<B>| {
+                let digests = stored.digests;
+                self.commit_part(&object, part.clone(), stored).map_ok(move |committed| (committed, digests))
+            };
+            let (committed, digests) = self.copy_data(&copy, commit).await?;
             Ok(Response::xml(document("CopyPartResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
                 out.text("ETag", &digests.etag().quoted());

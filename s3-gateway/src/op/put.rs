@@ -32,8 +32,8 @@ use crate::response::Response;
 
 /// A body that is durable on the datanodes but is not committed to a key or part yet.
 pub(super) struct StoredBody<B: Backend> {
-    /// Pass this to [`finish_upload`] with the result of the commit.
-    pub upload: Upload<B>,
+    /// Pass this to [`finish_upload`] with the result of the commit. A copy that moves no data has none.
+    pub upload: Option<Upload<B>>,
     pub written: Written,
     pub digests: DataDigests,
     /// The checksum that the client sent.
@@ -63,7 +63,8 @@ pub(super) fn too_large(length: u64) -> S3Error {
 }
 
 /// Ends an upload with the result of its commit, and returns that result.
-pub(super) fn finish_upload<B: Backend, T>(upload: Upload<B>, committed: S3Result<T>) -> S3Result<T> {
+pub(super) fn finish_upload<B: Backend, T>(upload: Option<Upload<B>>, committed: S3Result<T>) -> S3Result<T> {
+    let Some(upload) = upload else { return committed };
     match committed.as_ref().map_err(|error| error.cause.as_deref()) {
         Ok(_) => upload.finish(None),
         Err(Some(cause)) => upload.finish(Some(cause)),
@@ -195,7 +196,8 @@ impl<B: Backend> ObjectService<B> {
         let digests = computed.to_store()?;
         let written = writer.finish(&object.ctx.renewed(self.shared.timeout())).await?;
         let overhead = written.length - prefix_length - length;
-        Ok(StoredBody { upload, written, digests, client_checksum: computed.declared, salt, overhead, length })
+        let client_checksum = computed.declared;
+        Ok(StoredBody { upload: Some(upload), written, digests, client_checksum, salt, overhead, length })
     }
 
     /// Creates or overwrites an object, or appends to it.

@@ -140,8 +140,8 @@ impl<B: Backend> Shared<B> {
 
     /// Reserves the read and write buffers of a copy in one step. Two copies that each held only one of them could
     /// deadlock.
-    pub(super) async fn reserve_copy(&self, length: u64) -> S3Result<Reservation> {
-        Ok(self.memory.reserve(length.min(self.read_window()) + length.min(self.write_window())).await?)
+    pub(super) async fn reserve_copy(&self, read: u64, written: u64) -> S3Result<Reservation> {
+        Ok(self.memory.reserve(read.min(self.read_window()) + written.min(self.write_window())).await?)
     }
 
     pub(crate) fn read_window(&self) -> u64 {

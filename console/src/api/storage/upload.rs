@@ -11,15 +11,16 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use http::StatusCode;
+use ozone_client::copy::{self, Inherit, inherited_meta};
 use ozone_client::flow::NARROW;
 use ozone_client::proto::om::v1 as om;
-use ozone_client::read::check_readable;
 use ozone_client::upload::Source;
 use ozone_client::{Client, KeyWriter, Written};
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_s3::checksum::{Algorithm, Hasher};
+use ozone_s3::etag::ETag;
 use ozone_s3::upload::DataDigests;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -230,8 +231,8 @@ struct ObjectVersion {
 
 /// Restore a version
 ///
-/// Copies a version of up to 5 GiB, with its headers, metadata and tags, to a new latest version. The copy gets the
-/// bucket's default encryption or, without one, the version's own.
+/// Copies a version, with its headers, metadata and tags, to a new latest version. The copy gets the bucket's default
+/// encryption or, without one, the version's own. If it cannot share the version's blocks, it may have up to 5 GiB.
 #[utoipa::path(
     post, path = "/volumes/{volume}/buckets/{bucket}/object/restore", tag = "Objects", params(BucketPath),
     request_body = ObjectVersion, responses((status = 200, description = "The new version.", body = ObjectWritten)),
@@ -243,34 +244,47 @@ async fn restore_object_version(
     Path(path): Path<BucketPath>,
     Json(version): Json<ObjectVersion>,
 ) -> Result<Json<ObjectWritten>, ApiError> {
-    let source = ObjectQuery { key: version.key, version_id: Some(version.version_id) };
-    let (info, found) = source.look_up(&state, &caller, &path, true).await?;
+    let query = ObjectQuery { key: version.key, version_id: Some(version.version_id.clone()) };
+    let (info, found) = query.look_up(&state, &caller, &path, true).await?;
     reject_customer_key(&info)?;
-    check_readable(&found)?;
-    let bucket = path.info_for_write(&state, &caller, source.key.as_bytes()).await?;
-    let length = Some(info.length);
-    let ctx = caller.context();
-    let om::ObjectMeta { mut headers, user, tags, encryption, .. } = info.meta.unwrap_or_default();
-    // The copy has the bucket's replication, which the version's storage class may not describe.
-    headers.remove("x-amz-storage-class");
-    let writer = match encryption.filter(|_| !bucket.is_encrypted) {
-        Some(stored) => {
-            let encryption = om::Encryption { salt: Bytes::new(), overhead: 0, ..stored };
-            state.client.part_writer(&ctx, &bucket, Some(&encryption), length)?
-        }
-        None => state.client.writer(&ctx, &bucket, length)?,
+    let key = Bytes::from(query.key);
+    let lookup = om::LookupKey {
+        bucket: Some(path.address()),
+        key: key.clone(),
+        version: version.version_id,
+        ..Default::default()
     };
-    let mut reader = state.client.reader(&ctx, &path.address(), &found, 0..info.length)?;
-    reader.set_window(2 * NARROW);
-    let chunks = futures::stream::poll_fn(move |cx| reader.poll_next(cx).map(Result::transpose));
-    let request = om::CommitKey {
+    let source = copy::Source::new(&state.client, &lookup, found)?;
+    let bucket = path.info_for_write(&state, &caller, &key).await?;
+    let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.clone()).filter(|_| !bucket.is_encrypted);
+    let encryption = encryption.map(|stored| om::Encryption { salt: Bytes::new(), overhead: 0, ..stored });
+    let meta = om::ObjectMeta { encryption, ..inherited_meta(&info, Inherit::ALL)? };
+    let request = |meta| om::CommitKey {
         bucket: bucket.address.clone(),
         bucket_id: bucket.id,
-        key: Bytes::from(source.key),
-        meta: Some(om::ObjectMeta { headers, user, tags, ..Default::default() }),
+        key: key.clone(),
+        meta: Some(meta),
         origin: om::KeyOrigin::Copy as i32,
         ..Default::default()
     };
+    if !source.has_foreign_etag()
+        && let Some(committed) =
+            state.client.share_key(&caller.context(), &source, &bucket, request(meta.clone())).await?
+    {
+        let etag =
+            ETag::from_key(&om::KeyInfo { generation: committed.generation, meta: Some(meta), ..Default::default() });
+        return Ok(Json(ObjectWritten { etag: etag.to_string(), version_id: non_empty(committed.version) }));
+    }
+    // The bytes take the path of an upload, which limits their memory and computes their digests.
+    let (ctx, length) = (caller.context(), Some(info.length));
+    let writer = match &meta.encryption {
+        Some(encryption) => state.client.part_writer(&ctx, &bucket, Some(encryption), length)?,
+        None => state.client.writer(&ctx, &bucket, length)?,
+    };
+    let mut reader = source.reader(&ctx, 0..info.length)?;
+    reader.set_window(2 * NARROW);
+    let chunks = futures::stream::poll_fn(move |cx| reader.poll_next(cx).map(Result::transpose));
+    let request = request(om::ObjectMeta { etag_parts: 0, ..meta });
     let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
     upload.put(request, writer, chunks).await
 }
