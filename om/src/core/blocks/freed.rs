@@ -56,11 +56,6 @@ fn append(to: &mut PinnedRow, blocks: PinnedRow) {
 }
 
 impl Tx<'_> {
-    /// Records this command as the birth of the slices that it adds to a part, or to a key of an earlier generation.
-    pub fn mark_committed(&self, slices: &mut [Slice]) {
-        slices.iter_mut().for_each(|slice| slice.committed = self.stamp.sequence);
-    }
-
     /// Frees blocks of unknown size, to which no row referred before the command `born`.
     pub fn free_spans(&mut self, spans: Vec<BlockSpan>, born: u64) {
         if !spans.is_empty() {

@@ -258,11 +258,8 @@ impl Tx<'_> {
         }
         self.record_move(id, &source.row, &source.location.name, &to.name)?;
         let mut row = self.supersede(id, &source.location.name, &source.row)?;
-        row.identity.since = self.stamp.sequence;
-        row.identity.renamed_by = renamed_by;
+        row.rename(self.stamp.sequence, renamed_by);
         row.metadata.deletion = deletion;
-        // Under its new name, the key is not the copy of anything.
-        row.origin.foreign_id = String::new();
         self.delete_row(id, &source.location.name, &source.row)?;
         self.count_entry(id, &source.location, &source.row, Sign::Subtract)?;
         self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&contents))?;
@@ -384,7 +381,7 @@ pub(crate) fn put_directory_marker(
         Some(row) => row.clone(),
     };
     let id = BucketId(bucket.id);
-    let row = KeyRow {
+    let mut row = KeyRow {
         identity: Identity { directory, ..marker.identity },
         metadata: Metadata { owner, acl, attributes, deletion, ..marker.metadata },
         ..marker
@@ -392,12 +389,8 @@ pub(crate) fn put_directory_marker(
     match &existing {
         None => tx.create_entry(id, location, &row)?,
         Some(before) => {
-            let KeyRow { identity: Identity { since, .. }, .. } = tx.supersede(id, &location.name, before)?;
-            tx.put_row(id, &location.name, &{
-                let mut changed = row.clone();
-                changed.identity.since = since;
-                changed
-            })?;
+            row.identity.since = tx.supersede(id, &location.name, before)?.identity.since;
+            tx.put_row(id, &location.name, &row)?;
         }
     }
     let replaced = existing.is_some_and(|row| !row.identity.implicit);

@@ -19,7 +19,7 @@ use crate::core::transaction::{Tx, empty_response};
 use crate::migrate::records_chosen_modes;
 use crate::tables::acl::AclRow;
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{AttributesRow, ExtendedRow, Identity, KeyRow, Metadata};
+use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// LIMIT: the latest allowed modification time, which is the end of the year 9999. S3 clients cannot parse a later
 /// date, and fail on any listing that contains one.
@@ -75,29 +75,21 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
         let text = format!("cannot change the time of `{path}`, because site replication identifies the version by it");
         return Err(Error::new(ErrorCode::InvalidBucketState, text).into());
     }
-    let row = tx.supersede(id, &entry.location.name, &entry.row)?;
+    let mut row = tx.supersede(id, &entry.location.name, &entry.row)?;
     // A time in the future is not kept, so that a wrong one can be corrected.
     let age_start_ms = row.age_start_ms().min(tx.stamp.now_ms);
-    let is_backdated = set.modified_ms.is_some_and(|ms| ms < age_start_ms);
-    let row = KeyRow {
-        identity: Identity {
-            // Make the directory explicit, so that its attributes are not lost with its last key.
-            implicit: false,
-            ..row.identity
-        },
-        metadata: Metadata {
-            modified_ms: set.modified_ms.unwrap_or(row.metadata.modified_ms),
-            backdated_from_ms: if is_backdated { age_start_ms } else { row.metadata.backdated_from_ms },
-            owner: match &set.owner {
-                Some(owner) if *owner == bucket.owner => String::new(),
-                Some(owner) => owner.clone(),
-                None => row.metadata.owner,
-            },
-            attributes,
-            ..row.metadata
-        },
-        ..row
-    };
+    if let Some(modified_ms) = set.modified_ms {
+        row.metadata.modified_ms = modified_ms;
+        if modified_ms < age_start_ms {
+            row.metadata.backdated_from_ms = age_start_ms;
+        }
+    }
+    if let Some(owner) = &set.owner {
+        row.metadata.owner = if *owner == bucket.owner { String::new() } else { owner.clone() };
+    }
+    row.metadata.attributes = attributes;
+    // Make the directory explicit, so that its attributes are not lost with its last key.
+    row.identity.implicit = false;
     let row = if set.owner.is_some() { site::access::changed(tx, &bucket, row) } else { row };
     tx.put_row(id, &entry.location.name, &row)?;
     Ok(empty_response())

@@ -29,8 +29,8 @@ use crate::core::directories::path::{Entry, EntryLocation, cached_path_of, find,
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
-use crate::core::keys::in_place;
-use crate::core::keys::key::{AppendedBlocks, StoredData};
+use crate::core::keys::key::AppendedBlocks;
+use crate::core::keys::{checksum, in_place};
 use crate::core::queries::list::page_limit;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, empty_response};
@@ -54,7 +54,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
     let (location, row) = match mode {
         OpenMode::Append => {
             let found = find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?;
-            let Entry { location, row } = found.ok_or_else(|| key_not_found(&path))?;
+            let Entry { location, mut row } = found.ok_or_else(|| key_not_found(&path))?;
             if row.is_subdirectory() {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
@@ -65,10 +65,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             tx.require_expired_lease(id, &path, &row, &holder)?;
             tx.end_lease(id, row.identity.lease)?;
             tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
-            let row = KeyRow {
-                identity: Identity { lease: tx.stamp.sequence, last_lease: tx.stamp.sequence, ..row.identity },
-                ..row
-            };
+            row.identity.lease = tx.stamp.sequence;
+            row.identity.last_lease = tx.stamp.sequence;
             tx.put_lease_change(id, &location.name, &row)?;
             (location, row)
         }
@@ -274,7 +272,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     if is_inline && !sync.close {
         return Err(Error::invalid("inline data is allowed only when closing a file").into());
     }
-    let mut row = old_row.clone();
+    let mut row;
     let modified_ms = if sync.sets_time == Some(false) { old_row.metadata.modified_ms } else { tx.stamp.now_ms };
     if sync.length != 0 || sync.replace_content {
         // To append to an inline file, the writer sends the old data again together with the new data.
@@ -288,60 +286,39 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         if !keeps_earlier_data(tx, &bucket, &old_row, &sync, replaced_blocks)? {
             in_place::check_replace(tx, &bucket, &path, &old_row)?;
         }
+        let end = sync.offset.saturating_add(sync.object_length());
+        let added_length = if replace_content { end } else { end.saturating_sub(old_row.object_length()) };
+        let added = old_row.encryption().and_then(|_| checksum::of_added(sync.added, added_length));
         if replace_content {
-            let mut base_row = old_row.clone();
-            base_row.metadata.modified_ms = modified_ms;
-            base_row.content.etag_md5 = Bytes::new();
-            base_row.content.etag_parts = 0;
-            base_row.content.checksum = None;
-            base_row.identity.inode = old_row.inode();
-            base_row.content.last_concat = if sync.replace_content { 0 } else { old_row.content.last_concat };
+            let content = tx.store_data(storage, sync.holder, sync.data, sync.length, born, sync.members)?;
+            row = old_row.with_new_data(Content { checksum: added, ..content }, tx.stamp.sequence, modified_ms);
+            if sync.replace_content {
+                row.content.last_concat = 0;
+            }
             let has_attributes = sync.crc_format.is_some() || old_row.metadata.attributes.is_some();
             if old_row.content.length == 0 && has_attributes {
-                base_row.metadata.attributes.get_or_insert_default().crc_format = sync.crc_format;
+                row.metadata.attributes.get_or_insert_default().crc_format = sync.crc_format;
             }
-            let StoredData { slices, inline_copies, inline_crc32c, has_fallback } =
-                tx.store_data(storage, sync.holder, sync.data, sync.length, born, sync.members)?;
-            tx.retire_entry(id, &location, &KeyRow { identity: Identity { lease: 0, ..old_row.identity }, ..old_row })?;
-            let generation = tx.stamp.sequence;
-            let upload = Bytes::new();
-            row = KeyRow {
-                identity: Identity { generation, since: 0, ..base_row.identity },
-                content: Content {
-                    appended: 0,
-                    restored_from: 0,
-                    length: sync.length,
-                    slices,
-                    inline_replicas: inline_copies,
-                    inline_crc32c,
-                    upload,
-                    snapshot_slice_bound: 0,
-                    spilled_slices: 0,
-                    has_fallback,
-                    ..base_row.content
-                },
-                ..base_row
-            };
             encryption::set_segments(&mut row.metadata.meta, segments);
-            tx.put_entry(id, &location, &row)?;
+            tx.replace_data(id, &location, old_row, &row)?;
         } else {
             let Data::Blocks { blocks: new, grants, shared } = sync.data else {
                 return Err(Error::invalid("cannot append inline data to a file that is stored in blocks").into());
             };
             // A delayed merge must not replace data that was appended after the merge was planned.
-            let added =
-                sync.segments.iter().map(|segment| segment.length).reduce(u64::saturating_add).unwrap_or(sync.length);
-            if sync.offset.saturating_add(added) < old_row.object_length() {
+            if end < old_row.object_length() {
                 let message = format!("the new blocks end before the file's length of {}", old_row.object_length());
                 return Err(Error::invalid(message).into());
             }
             let named = NamedBlocks { holder: sync.holder, new, grants, shared, length: sync.length, born };
             let slices = tx.take_blocks(storage, named)?;
-            let appended = AppendedBlocks { slices, modified_ms, checksum: None, replaced_blocks, segments };
+            let appended = AppendedBlocks { slices, modified_ms, checksum: added.as_ref(), replaced_blocks, segments };
             row = tx.append(id, &location, &old_row, appended)?;
         }
     } else if sync.close && sync.sets_time == Some(true) {
-        row = tx.with_current_time(id, &location.name, &row)?;
+        row = tx.with_current_time(id, &location.name, &old_row)?;
+    } else {
+        row = old_row;
     }
     if sync.close {
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
@@ -393,7 +370,7 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
         let row = if is_time_due { tx.with_current_time(id, &location.name, &row)? } else { row };
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
         tx.end_lease(id, row.identity.lease)?;
-        tx.put_lease_change(id, &location.name, &KeyRow { identity: Identity { lease: 0, ..row.identity }, ..row })?;
+        tx.put_lease_change(id, &location.name, &row.closed())?;
     }
     Ok(empty_response())
 }
@@ -416,11 +393,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], idle_ms: u64) -
         tx.end_lease(*bucket, *lease)?;
         if let Some(file) = key::get(tx.view, *bucket, &row.name)?.filter(|file| file.identity.lease == *lease) {
             let file = close_expired(tx, *bucket, &row, file)?;
-            tx.put_lease_change(
-                *bucket,
-                &row.name,
-                &KeyRow { identity: Identity { lease: 0, ..file.identity }, ..file },
-            )?;
+            tx.put_lease_change(*bucket, &row.name, &file.closed())?;
         }
     }
     Ok(empty_response())
@@ -448,9 +421,9 @@ impl Tx<'_> {
     /// Supersedes the row of a file that is being closed with one that has the current time. The caller stores it.
     fn with_current_time(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
         self.record_change(bucket, name)?;
-        let mut changed = self.supersede(bucket, name, row)?;
-        changed.metadata.modified_ms = self.stamp.now_ms;
-        Ok(changed)
+        let mut row = self.supersede(bucket, name, row)?;
+        row.metadata.modified_ms = self.stamp.now_ms;
+        Ok(row)
     }
 
     /// Writes a row in which only lease fields changed. Snapshots do not record leases, so the old row is not retained.

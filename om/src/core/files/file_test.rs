@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ozone_common::ErrorCode;
+use ozone_common::checksum::crc32c;
 use ozone_common::id::{BucketId, GrantId};
 use ozone_common::replication::Replication;
 use ozone_consensus::overlay::View;
@@ -29,6 +30,18 @@ struct File {
     inline: Option<Bytes>,
     length: u64,
     lease: u64,
+}
+
+impl File {
+    fn bytes(&self) -> Vec<u8> {
+        self.inline.iter().flatten().copied().chain(self.blocks.iter().copied().flat_map(bytes_of)).collect()
+    }
+}
+
+/// Returns the contents of a block.
+fn bytes_of(block: u64) -> [u8; 7] {
+    let [_, bytes @ ..] = block.to_be_bytes();
+    bytes
 }
 
 #[derive(Clone, Default)]
@@ -124,7 +137,8 @@ impl Test {
             self.model.granted.extend(self.model.unused_blocks.iter().map(|(block, _)| *block));
         }
         let used: Vec<(u64, u64)> = self.model.unused_blocks.drain(..count).collect();
-        let blocks = used.iter().map(|(id, _)| Block { id: *id, epoch: 1, length: 7, crc32c: 1 }).collect();
+        let blocks =
+            used.iter().map(|(id, _)| Block { id: *id, epoch: 1, length: 7, crc32c: crc32c(&bytes_of(*id)) }).collect();
         (blocks, vec![GrantId(used[0].1)])
     }
 
@@ -340,7 +354,8 @@ impl Test {
             (path, status.map_or(0, |info| info.generation))
         };
         let (target, sources) = (name(paths[0].as_bytes()), paths[1..].iter().map(source).collect());
-        let concat = Command::ConcatFiles(ConcatFiles { address: self.address.clone(), target, sources, id: 0, keys: None });
+        let concat =
+            Command::ConcatFiles(ConcatFiles { address: self.address.clone(), target, sources, id: 0, keys: None });
         let Ok(Reply::ConcatResult(om::ConcatResult { is_done, .. })) = self.fixture.run(concat) else { panic!() };
         *self.operation_counts.entry(("concat", is_done)).or_default() += 1;
         let is_plain =
@@ -432,6 +447,8 @@ impl Test {
                 continue;
             };
             let found = read::describe_key(&self.fixture.store, &key, &found.unwrap(), true).unwrap();
+            let checksum = found.info.meta.as_ref().and_then(|meta| meta.checksum.as_ref()?.to_crc32c());
+            assert_eq!(checksum, Some(crc32c(&file.bytes())), "{key}");
             let blocks = found.blocks.iter().map(|(id, ..)| id.get()).collect();
             let lease = if prefix.is_empty() { found.info.lease } else { file.lease };
             let actual = File { blocks, inline: found.inline, length: found.info.length, lease };
@@ -737,6 +754,26 @@ fn closed_file_reports_last_lease_until_replaced() {
     let commit = put(test.address.clone(), b"a", "o", "x");
     test.expect("put", Command::CommitKey(commit), None);
     assert_eq!(status_of_a(&test).last_lease, 0);
+}
+
+#[test]
+fn append_to_an_inline_value_keeps_the_file_and_its_directory() {
+    let mut test = Test::new(0);
+    let address = test.address.clone();
+    test.expect("put", Command::CommitKey(put(address.clone(), b"d/a", "o", "x")), None);
+    let statuses = |test: &mut Test| {
+        test.fixture.apply(0);
+        [&b"d"[..], b"d/a"].map(|path| stat::status(&test.fixture.view(), &address, Some(&name(path))).unwrap())
+    };
+    let [directory, file] = statuses(&mut test);
+
+    test.fixture.now_ms += 1000;
+    let intent = Intent::ExtendInline { replication: None };
+    test.expect("extend", Command::CommitKey(CommitKey { intent, ..put(address.clone(), b"d/a", "o", "xy") }), None);
+    let [same_directory, extended] = statuses(&mut test);
+    assert_eq!((extended.inode, extended.length), (file.inode, 2));
+    assert!(extended.generation > file.generation);
+    assert_eq!(same_directory.modified_ms, directory.modified_ms);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::condition::key_not_found;
 use super::encryption::{self, Destination};
 use super::in_place;
-use super::key::{AppendedBlocks, StoredData};
+use super::key::AppendedBlocks;
 use crate::core::CoreError;
 use crate::core::blocks::copy::{NamedBlocks, Storage};
 use crate::core::buckets::replication;
@@ -23,7 +23,7 @@ use crate::core::transaction::Tx;
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, Content, Identity, KeyRow, Metadata};
+use crate::tables::key::{ChecksumRow, Content, Identity, KeyRow, Metadata, Origin};
 use crate::tables::version::{AssignedId, VersionId};
 
 /// The key that a commit changes.
@@ -80,35 +80,14 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
 }
 
 impl Written {
-    /// Claims or stores the data, and returns a row that has nothing else.
-    fn into_row(self, tx: &mut Tx<'_>, bucket: &BucketRow, is_encrypted: bool) -> Result<KeyRow, CoreError> {
+    /// Claims or stores the data.
+    fn into_content(self, tx: &mut Tx<'_>, bucket: &BucketRow, is_encrypted: bool) -> Result<Content, CoreError> {
         let Self { holder, length, data, replication, members } = self;
         if length > OBJECT_LENGTH_MAX {
             let message = format!("object size of {length} bytes exceeds the maximum of {OBJECT_LENGTH_MAX}");
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
-        let StoredData { slices, inline_copies, inline_crc32c, has_fallback } = tx.store_data(
-            Storage { bucket, replication, is_encrypted },
-            holder,
-            data,
-            length,
-            tx.stamp.sequence,
-            members,
-        )?;
-        Ok(KeyRow {
-            identity: Identity { generation: tx.stamp.sequence, ..Identity::default() },
-            content: Content {
-                length,
-                slices,
-                inline_replicas: inline_copies,
-                inline_crc32c,
-                replication: key::replication_number(replication),
-                has_fallback,
-                ..Content::default()
-            },
-            metadata: Metadata { modified_ms: tx.stamp.now_ms, ..Metadata::default() },
-            ..KeyRow::default()
-        })
+        tx.store_data(Storage { bucket, replication, is_encrypted }, holder, data, length, tx.stamp.sequence, members)
     }
 }
 
@@ -139,26 +118,27 @@ impl Target {
             );
             return Err(Error::new(ErrorCode::BucketChanged, message).into());
         }
-        let data = written.into_row(tx, bucket, meta.is_some_and(|meta| meta.encryption.is_some()))?;
+        let data = written.into_content(tx, bucket, meta.is_some_and(|meta| meta.encryption.is_some()))?;
         let owner = tx.stored_owner(bucket, owner);
         let (owner, attributes) =
             tx.ownership_of_object(bucket, &location.ancestors, existing.as_ref(), (owner, None), metadata.attributes)?;
         let row = KeyRow {
-            identity: Identity { assigned_id, ..data.identity },
+            identity: Identity { generation: tx.stamp.sequence, assigned_id, ..Identity::default() },
             content: Content {
                 etag_md5: metadata.etag_md5,
                 etag_parts: metadata.etag_parts,
                 checksum: metadata.checksum,
-                ..data.content
+                ..data
             },
             metadata: Metadata {
+                modified_ms: tx.stamp.now_ms,
                 content_type: metadata.content_type,
                 meta: tx.with_choice(bucket, metadata.meta, metadata.replication),
                 attributes,
                 owner,
-                ..data.metadata
+                ..Metadata::default()
             },
-            ..data
+            origin: Origin::default(),
         };
         Ok(NewVersion { location, existing, row, event, is_bare_marker })
     }
@@ -234,15 +214,9 @@ impl Target {
             let reason = "the key must be an inline value, and the data an inline value that begins with it";
             return Err(self.cannot_append(ErrorCode::InvalidArgument, reason));
         }
-        let KeyRow { metadata: Metadata { owner, acl, attributes, content_type, meta, deletion, .. }, .. } =
-            old.clone();
-        let data = written.into_row(tx, &self.bucket, false)?;
-        let mut row = KeyRow {
-            metadata: Metadata { owner, acl, attributes, content_type, meta, deletion, ..data.metadata },
-            ..data
-        };
-        row.set_target(old.target().unwrap_or_else(|| row.replication()));
-        tx.put_version(&self.bucket, &location, Some(&old), row.clone())?;
+        let content = written.into_content(tx, &self.bucket, false)?;
+        let row = old.with_new_data(content, tx.stamp.sequence, tx.stamp.now_ms);
+        tx.replace_data(BucketId(self.bucket.id), &location, old, &row)?;
         self.report_append(tx, &row)
     }
 

@@ -51,6 +51,13 @@ pub(crate) fn default_kms_key(view: &dyn Read, bucket: &BucketRow) -> Result<Opt
     Ok(default.as_ref().and_then(kms_key).map(str::to_owned))
 }
 
+/// Returns whether a bucket's encryption setting blocks new objects with SSE-C.
+pub(crate) fn blocks_customer_keys(view: &dyn Read, bucket: &BucketRow) -> Result<bool, CoreError> {
+    let document = setting::get(view, BucketId(bucket.id), SettingKind::Encryption)?.unwrap_or_default();
+    let default = om::DefaultEncryption::decode(document).map_err(|_| malformed_default())?;
+    Ok(default.blocked_types.iter().any(|name| name == "SSE-C"))
+}
+
 /// Returns the SSE-KMS key of a default encryption, if it uses one.
 pub(crate) fn kms_key(default: &om::DefaultEncryption) -> Option<&str> {
     let key = if default.key.is_empty() { ozone_kms::DEFAULT_KEY } else { &default.key };
@@ -267,7 +274,7 @@ mod tests {
         for (segments, blocks, expected) in cases {
             let block = |length: &u64| Block { id: 1 << 24, epoch: 1, length: *length, crc32c: 0 };
             let length = segments.iter().copied().map(stored_length).sum();
-            let slices = key::slices(&blocks.iter().map(block).collect::<Vec<_>>(), length);
+            let slices = key::compact(blocks.iter().map(|length| key::Slice::of(&block(length))).collect(), length, 0);
             let row = KeyRow {
                 content: Content { length, slices, ..Content::default() },
                 metadata: Metadata { meta: meta(segments), ..Metadata::default() },

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use ozone_common::acl::Right;
 use ozone_common::checksum::crc32c;
 use ozone_common::id::{BucketId, ClientId};
@@ -12,6 +11,7 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::checksum;
 use super::condition::key_not_found;
 use super::encryption::{self};
 use crate::core::CoreError;
@@ -20,13 +20,12 @@ use crate::core::blocks::copy::{NamedBlocks, OwnedSlices, Storage};
 use crate::core::command::{AclTarget, Address, Conditions, Data, DeleteKey, KeyAndVersion, Operation, RequiredAccess};
 use crate::core::directories::path::{Entry, EntryLocation, find_object};
 use crate::core::directories::tree;
-use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::version;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::{self, ChecksumRow, KeyRow, SegmentRow, Slice};
+use crate::tables::key::{self, ChecksumRow, Content, KeyRow, SegmentRow};
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
 
@@ -35,7 +34,7 @@ pub(crate) struct AppendedBlocks<'a> {
     pub slices: OwnedSlices,
     /// The key's new modification time.
     pub modified_ms: u64,
-    /// The checksum of the new data.
+    /// The checksum of the plaintext after the key's present end.
     pub checksum: Option<&'a ChecksumRow>,
     /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
     pub replaced_blocks: usize,
@@ -43,17 +42,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub segments: Vec<SegmentRow>,
 }
 
-/// The fields of a [`KeyRow`] that locate the key's data.
-#[derive(Default)]
-pub(crate) struct StoredData {
-    pub slices: Vec<Slice>,
-    pub inline_copies: u32,
-    pub inline_crc32c: Option<u32>,
-    pub has_fallback: bool,
-}
-
 impl Tx<'_> {
-    /// Appends blocks to a key, and writes and returns the new row. Combines the old and new checksums if possible.
+    /// Appends blocks to a key, and writes and returns the new row.
     ///
     /// # Errors
     /// `TooLarge` if the key would have too many bytes or blocks, or any error of
@@ -66,12 +56,9 @@ impl Tx<'_> {
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
         let length = appended.slices.length();
+        let checksum = checksum::after_append(self.view, bucket, old_row, &appended)?;
         let AppendedBlocks {
-            slices: OwnedSlices { slices, has_fallback },
-            modified_ms,
-            checksum,
-            replaced_blocks,
-            segments,
+            slices: OwnedSlices { slices, has_fallback }, modified_ms, replaced_blocks, segments, ..
         } = appended;
         let kept_length = old_row.content.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks =
@@ -83,17 +70,10 @@ impl Tx<'_> {
             );
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
-        let old_checksum = old_row.content.checksum.as_ref().filter(|old| !old.composite);
-        let checksums = [(old_row.content.length, old_checksum), (length, checksum)];
         let mut row = self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?;
-        row.content.appended = self.stamp.sequence;
-        row.content.restored_from = 0;
         row.metadata.modified_ms = modified_ms;
-        row.content.etag_md5 = Bytes::new();
-        row.content.etag_parts = 0;
-        row.content.has_fallback = old_row.content.has_fallback || has_fallback;
-        row.content.checksum = checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter()));
-        row.append(slices);
+
+        row.content.append(slices, has_fallback, checksum, self.stamp.sequence);
         encryption::set_segments(&mut row.metadata.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
@@ -102,8 +82,21 @@ impl Tx<'_> {
         Ok(row)
     }
 
-    /// Claims the blocks, or stores the inline value, of the key generation that this command creates. Returns the row
-    /// fields that locate the data. `born` is the birth of the new blocks.
+    /// Replaces the data of a file that stays the same file, and writes its new row, from [`KeyRow::with_new_data`].
+    pub fn replace_data(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        old_row: KeyRow,
+        row: &KeyRow,
+    ) -> Result<(), CoreError> {
+        // The lease continues in the new row.
+        self.retire_entry(bucket, location, &old_row.closed())?;
+        self.put_entry(bucket, location, row)
+    }
+
+    /// Claims the blocks, or stores the inline value, of the key generation that this command creates. Returns its
+    /// content, without digests. `born` is the birth of the new blocks.
     ///
     /// # Errors
     /// - The errors of [`Self::take_blocks`], for blocks.
@@ -117,13 +110,15 @@ impl Tx<'_> {
         length: u64,
         born: u64,
         members: u32,
-    ) -> Result<StoredData, CoreError> {
+    ) -> Result<Content, CoreError> {
+        let content =
+            Content { length, replication: key::replication_number(storage.replication), ..Content::default() };
         match data {
             Data::Blocks { blocks: new, grants, shared } => {
                 let OwnedSlices { slices, has_fallback } =
                     self.take_blocks(storage, NamedBlocks { holder, new, grants, shared, length, born })?;
                 let slices = key::compact(slices, length, self.stamp.sequence);
-                Ok(StoredData { slices, has_fallback, ..StoredData::default() })
+                Ok(Content { slices, has_fallback, ..content })
             }
             Data::Inline(bytes) => {
                 let Storage { bucket, replication, .. } = storage;
@@ -138,12 +133,12 @@ impl Tx<'_> {
                     return Err(Error::new(ErrorCode::TooLarge, message).into());
                 }
                 if bytes.is_empty() {
-                    return Ok(StoredData::default());
+                    return Ok(content);
                 }
                 let value_key = value::key(BucketId(bucket.id), self.stamp.sequence);
                 let inline_crc32c = Some(crc32c(&bytes));
                 self.batch.put(value::TABLE, value_key.to_vec(), bytes);
-                Ok(StoredData { inline_copies: members.max(1), inline_crc32c, ..StoredData::default() })
+                Ok(Content { inline_replicas: members.max(1), inline_crc32c, ..content })
             }
         }
     }

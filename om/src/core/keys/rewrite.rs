@@ -7,23 +7,23 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use ozone_common::checksum::crc32c_combine;
-use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::id::{BucketId, ClientId, DirectoryId, GrantId};
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_encryption::stored_length;
 use ozone_kvstore::Read;
+use ozone_proto::checksum::combined_crc32c;
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
-use super::in_place;
+use super::{checksum, in_place};
 use crate::core::CoreError;
-use crate::core::blocks::claim::claim;
+use crate::core::blocks::copy::{NamedBlocks, OwnedSlices, Storage};
 use crate::core::buckets::quota::Margin;
 use crate::core::command::{RewriteKey, RewriteWork};
 use crate::core::directories::path::{Entry, find_object};
 use crate::core::multipart::index::PartStart;
-use crate::core::queries::contents::all_blocks;
 use crate::core::snapshots::snapshot::check_writable;
 use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address};
@@ -32,11 +32,11 @@ use crate::core::work::encryption::{check_wanted, wanted};
 use crate::core::work::queue::find_copy;
 use crate::core::work::task::{Object, Task};
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::key::{self, Content, EncryptionRow, Identity, KeyRow, MetaRow, SegmentRow};
+use crate::tables::key::{self, EncryptionRow, KeyRow, Placement, SegmentRow, Slice};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::version::{self as versions, VersionId, VersionRow};
-use crate::tables::{corrupt, decode, encode, past, value};
+use crate::tables::{corrupt, decode, encode, past};
 
 /// Replaces the data of a key's current version with a user's copy.
 pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreError> {
@@ -66,15 +66,17 @@ pub(crate) fn rewrite(tx: &mut Tx<'_>, rewrite: RewriteKey) -> Result<Op, CoreEr
             return Err(rejected(ErrorCode::PermissionDenied, "only its owner, the bucket's owner or an admin may"));
         }
     }
-    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.content.length)?;
-    let mut row = with_blocks(tx, id, old, &blocks)?;
+    let slices = take_blocks(tx, &bucket, replication, (holder, grants), &blocks, old.content.length)?;
+    let mut row = with_slices(tx, id, old, slices, None)?;
     row.content.replication = key::replication_number(replication);
     row.metadata.meta = tx.with_choice(&bucket, old.metadata.meta.clone(), Some(replication));
-    row.content.target_replication = if replication == old.replication() { old.content.target_replication } else { 0 };
-    row.content.has_fallback = has_fallback;
+    if replication != old.replication() {
+        row.content.target_replication = 0;
+    }
+    row.content.checksum = checksum::after_rewrite(old, &blocks);
     row.content.replaced_by_user = tx.stamp.sequence;
-    row.content.has_unverified_data = old.content.has_unverified_data
-        || tx.caller.direct && !tx.caller.admin && crate::migrate::records_periods(tx.stamp.layout);
+    row.content.has_unverified_data |=
+        tx.caller.direct && !tx.caller.admin && crate::migrate::records_periods(tx.stamp.layout);
     let response = response(&bucket, &row);
     replace_current(tx, id, &entry, row)?;
     Ok(response)
@@ -105,28 +107,31 @@ pub(crate) fn rewrite_work(tx: &mut Tx<'_>, rewrite: RewriteWork) -> Result<Op, 
         Some(encryption) => encryption.segments.iter().map(|segment| stored_length(segment.length)).sum(),
         None => old.content.length,
     };
-    if claim(tx, holder, replication, &grants, &blocks, length)? {
+
+    let slices = take_blocks(tx, &bucket, replication, (holder, grants), &blocks, length)?;
+    if slices.has_fallback {
         return Err(rejected(ErrorCode::InvalidBlock, "a large block was written as replicas instead of shards"));
     }
     let row = if let Some(encryption) = encryption {
         // Ciphertext has another checksum, so only the worker can verify this copy.
         check_wanted(&wanted(view, &bucket, old, tx.expiry_ms)?, &encryption)?;
-        encrypted(tx, id, old, &blocks, encryption)?
+        let mut row = encrypted(tx, id, old, slices, encryption)?;
+        if row.content.checksum.is_none() {
+            row.content.checksum = Some(checksum::row_of(checksum::stored_crc32c(view, id, old)?));
+        }
+        row
     } else if tx.has_data {
-        let old_crc32c = match value::get(view, id, old)? {
-            Some((_, inline_crc32c)) => inline_crc32c,
-            None => combined_crc32c(all_blocks(view, id, old)?.iter().map(|(_, block)| block)),
-        };
-        if old_crc32c != combined_crc32c(&blocks) {
+        if checksum::stored_crc32c(view, id, old)? != combined_crc32c(blocks.iter().copied()) {
             return Err(rejected(ErrorCode::ChecksumMismatch, "it does not have the object's checksum"));
         }
-        with_blocks(tx, id, old, &blocks)?
+        with_slices(tx, id, old, slices, None)?
     } else if encrypts {
-        let mut changed = old.clone();
-        changed.content.length = stored_length(old.content.length);
-        changed.content.slices = Vec::new();
-        changed.content.inline_replicas = 0;
-        changed
+        old.moved_to(Placement {
+            length: stored_length(old.content.length),
+            slices: Vec::new(),
+            upload: old.content.upload.clone(),
+            has_fallback: false,
+        })
     } else {
         old.clone()
     };
@@ -162,12 +167,11 @@ pub(crate) fn restore(tx: &mut Tx<'_>, rewrite: RewriteKey, id: Option<&VersionI
         return Err(rejected(ErrorCode::KeyChanged, "it is open, or was changed while its data was copied"));
     }
     let id = BucketId(bucket.id);
-    let has_fallback = claim(tx, holder, replication, &grants, &blocks, old.content.length)?;
-    if combined_crc32c(all_blocks(view, id, &old)?.iter().map(|(_, block)| block)) != combined_crc32c(&blocks) {
+    let slices = take_blocks(tx, &bucket, replication, (holder, grants), &blocks, old.content.length)?;
+    if checksum::stored_crc32c(view, id, &old)? != combined_crc32c(blocks.iter().copied()) {
         return Err(rejected(ErrorCode::ChecksumMismatch, "the other site's copy has another checksum"));
     }
-    let mut row = with_blocks(tx, id, &old, &blocks)?;
-    row.content.has_fallback = has_fallback;
+    let row = with_slices(tx, id, &old, slices, None)?;
     if let Some(entry) = current.filter(|_| removed == u64::MAX) {
         return replace_current(tx, id, &entry, row);
     }
@@ -212,41 +216,42 @@ fn response(bucket: &BucketRow, row: &KeyRow) -> Op {
     Op::KeyCommitted(om::KeyCommitted { generation, modified_ms: row.metadata.modified_ms, replaced: true, version })
 }
 
-fn combined_crc32c<'b>(blocks: impl IntoIterator<Item = &'b Block>) -> u32 {
-    blocks.into_iter().fold(0, |sum, block| crc32c_combine(sum, block.crc32c, block.length))
-}
-
-fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, row: KeyRow) -> Result<(), CoreError> {
-    let since = tx.stamp.sequence;
+fn replace_current(tx: &mut Tx<'_>, bucket: BucketId, old: &Entry, mut row: KeyRow) -> Result<(), CoreError> {
     tx.retire_data(bucket, &old.location.name, &old.row, 0)?;
     tx.count_entry(bucket, &old.location, &old.row, Sign::Subtract)?;
     // The old row owns the old data, so earlier snapshots do not need the new blocks.
-    tx.put_entry(
-        bucket,
-        &old.location,
-        &KeyRow {
-            identity: Identity { since, ..row.identity },
-            content: Content { rewritten: since, ..row.content },
-            ..row
-        },
-    )
+    row.identity.since = tx.stamp.sequence;
+    row.content.rewritten = tx.stamp.sequence;
+    tx.put_entry(bucket, &old.location, &row)
 }
 
 fn put_noncurrent(tx: &mut Tx<'_>, object: &Object, row: KeyRow) {
     tx.batch.put(object.item.kind.table(), object.item.row_key.clone(), object.stored(row).encode());
 }
 
-/// Returns `old` with its data in `blocks`.
-fn with_blocks(tx: &mut Tx<'_>, bucket: BucketId, old: &KeyRow, blocks: &[Block]) -> Result<KeyRow, CoreError> {
-    with_data(tx, bucket, old, blocks, None)
+/// Claims the blocks of a copy, which has `length` stored bytes.
+fn take_blocks(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    replication: Replication,
+    (holder, grants): (ClientId, Vec<GrantId>),
+    blocks: &[Block],
+    length: u64,
+) -> Result<OwnedSlices, CoreError> {
+    // Encryption matters only to shared blocks.
+    let storage = Storage { bucket, replication, is_encrypted: false };
+    tx.take_blocks(
+        storage,
+        NamedBlocks { holder, new: blocks.to_vec(), grants, shared: None, length, born: tx.stamp.sequence },
+    )
 }
 
-/// Returns `old`, which is not encrypted, with its ciphertext in `blocks`.
+/// Returns `old`, which is not encrypted, with its ciphertext in `slices`.
 fn encrypted(
     tx: &mut Tx<'_>,
     bucket: BucketId,
     old: &KeyRow,
-    blocks: &[Block],
+    slices: OwnedSlices,
     mut encryption: EncryptionRow,
 ) -> Result<KeyRow, CoreError> {
     let segments = std::mem::take(&mut encryption.segments);
@@ -254,47 +259,31 @@ fn encrypted(
     if !has_length || segments.len() > 1 && !old.is_multipart() {
         return Err(Error::invalid("the encrypted segments do not match the object").into());
     }
-    let length = segments.iter().map(|segment| stored_length(segment.length)).sum::<u64>();
+    let mut row = with_slices(tx, bucket, old, slices, Some(&segments))?;
     // The salts of a multipart object are in its parts.
     let salt = segments.first().filter(|_| !old.is_multipart()).map(|only| only.salt.clone()).unwrap_or_default();
-    let encryption = Some(EncryptionRow { salt, overhead: length - old.content.length, is_added: true, ..encryption });
-    let meta = Some(MetaRow { encryption, ..old.metadata.meta.clone().unwrap_or_default() });
-    with_data(
-        tx,
-        bucket,
-        &{
-            let mut changed = old.clone();
-            changed.content.length = length;
-            changed.metadata.meta = meta;
-            changed
-        },
-        blocks,
-        Some(&segments),
-    )
+    let overhead = row.content.length - old.content.length;
+    row.metadata.meta.get_or_insert_default().encryption =
+        Some(EncryptionRow { salt, overhead, is_added: true, ..encryption });
+    Ok(row)
 }
 
-/// Like [`with_blocks`]. With `segments`, each part that is not empty has become the next of them.
-fn with_data(
+/// Returns `old` with its data in `owned`. With `segments`, each part that is not empty has become the next of them.
+fn with_slices(
     tx: &mut Tx<'_>,
     bucket: BucketId,
     old: &KeyRow,
-    blocks: &[Block],
+    owned: OwnedSlices,
     segments: Option<&[SegmentRow]>,
 ) -> Result<KeyRow, CoreError> {
+    let length =
+        segments.map_or(old.content.length, |segments| segments.iter().map(|it| stored_length(it.length)).sum());
     // After an append, a key is no longer a multipart object and does not need its parts.
-    let (mut slices, upload) = match old.is_multipart() {
-        true => (Vec::new(), copy_parts(tx, bucket, old, blocks, segments)?),
-        false => (key::slices(blocks, old.content.length), Bytes::new()),
+    let (slices, upload) = match old.is_multipart() {
+        true => (Vec::new(), copy_parts(tx, bucket, old, &owned.slices, segments)?),
+        false => (key::compact(owned.slices, length, 0), Bytes::new()),
     };
-    tx.mark_committed(&mut slices);
-    let mut changed = old.clone();
-    changed.content.slices = slices;
-    changed.content.upload = upload;
-    changed.content.inline_replicas = 0;
-    changed.content.inline_crc32c = None;
-    changed.content.snapshot_slice_bound = 0;
-    changed.content.spilled_slices = 0;
-    Ok(changed)
+    Ok(old.moved_to(Placement { length, slices, upload, has_fallback: owned.has_fallback }))
 }
 
 /// Stores the parts of a multipart object again with new blocks, and returns the upload ID of the new rows. The old
@@ -303,7 +292,7 @@ fn copy_parts(
     tx: &mut Tx<'_>,
     bucket: BucketId,
     old: &KeyRow,
-    mut blocks: &[Block],
+    mut slices: &[Slice],
     mut segments: Option<&[SegmentRow]>,
 ) -> Result<Bytes, CoreError> {
     let from = UploadId::from_slice(&old.content.upload)
@@ -324,17 +313,16 @@ fn copy_parts(
         }
         let mut count = 0;
         let mut length = 0;
-        while let Some(block) = blocks.get(count).filter(|_| length < row.length) {
+        while let Some(slice) = slices.get(count).filter(|_| length < row.length) {
             count += 1;
-            length += block.length;
+            length += slice.sealed_length;
         }
         if length != row.length {
             return Err(Error::invalid(format!("part {number} does not end at the end of a block")).into());
         }
-        let (own, rest) = blocks.split_at(count);
-        blocks = rest;
-        let mut row = PartRow { slices: key::slices(own, length), has_fallback: false, ..row };
-        tx.mark_committed(&mut row.slices);
+        let (own, rest) = slices.split_at(count);
+        slices = rest;
+        let row = PartRow { slices: key::compact(own.to_vec(), length, 0), has_fallback: false, ..row };
         tx.batch.put(part::TABLE, part::key(bucket, to, number).to_vec(), encode(&row));
         copied.push((number, row));
     }
@@ -344,7 +332,7 @@ fn copy_parts(
         PartStart::default(),
         copied.iter().map(|(number, row)| (*number, row)),
     );
-    if !blocks.is_empty() {
+    if !slices.is_empty() {
         return Err(corrupt(key::TABLE, "part lengths do not add up to the key's length").into());
     }
     Ok(Bytes::copy_from_slice(&to.0))

@@ -18,6 +18,7 @@ use crate::core::blocks::copy::{NamedBlocks, OwnedSlices, Storage};
 use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Path, find_object};
+use crate::core::keys::checksum::of_parts;
 use crate::core::keys::encryption::{Destination, check_default};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{Tx, empty_response};
@@ -150,12 +151,14 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     check_order(&complete.parts)?;
     let (parts, unused) = select_parts(tx, bucket, &complete)?;
     check_lengths(&complete, &parts)?;
-    let key_checksum = object_checksum(&complete, &upload, &parts)?;
+    let is_encrypted = upload.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
+    let key_checksum =
+        object_checksum(&complete, &upload, &parts)?.or_else(|| (!is_encrypted).then(|| of_parts(&parts)));
 
     let owned_by_bucket_owner = upload.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner);
     let initiator = tx.stored_owner(&bucket_row, upload.owner.clone());
     let used = complete.parts.iter().map(|part| part.part as u16).zip(parts).collect();
-    let data = assemble(tx, &bucket_row, (&complete.key, complete.upload), upload, Parts { used, unused })?;
+    let mut row = assemble(tx, &bucket_row, (&complete.key, complete.upload), upload, Parts { used, unused })?;
     // The gateway has already reported the upload's ID as the version ID. If that ID is unavailable, the generation
     // replaces it, because an error would make the client upload all parts again.
     let id = complete.upload.into();
@@ -164,12 +167,10 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let owner = if owned_by_bucket_owner { String::new() } else { initiator.clone() };
     let (owner, attributes) =
         tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, Some(initiator)), None)?;
-    let row = KeyRow {
-        identity: Identity { assigned_id: is_available.then_some(id), ..data.identity },
-        content: Content { checksum: key_checksum, ..data.content },
-        metadata: Metadata { attributes, owner, ..data.metadata },
-        ..data
-    };
+    row.identity.assigned_id = is_available.then_some(id);
+    row.content.checksum = key_checksum;
+    row.metadata.attributes = attributes;
+    row.metadata.owner = owner;
     let row = tx.as_replica(&bucket_row, &complete.key, complete.conditions.replica.as_deref(), row)?;
     let length = row.object_length();
     let etag = (row.content.etag_md5.clone(), row.content.etag_parts);

@@ -9,10 +9,11 @@ use ozone_proto::om::v1::{self as om, RestoreAction};
 
 use super::Restore;
 use super::modes::posix_acl_within;
+use super::other_bucket::is_as_private;
 use super::sides::Side;
 use crate::core::snapshots::diff::normalized;
 use crate::tables::acl::AclRow;
-use crate::tables::key::{AttributesRow, Content, Identity, KeyRow, LockRow, MetaRow, Metadata, Origin, Pair};
+use crate::tables::key::{AttributesRow, Content, Identity, KeyRow, LockRow, MetaRow, Metadata, Pair};
 
 /// A change of one path.
 #[derive(Clone, Debug)]
@@ -77,6 +78,9 @@ pub(super) struct Parent {
     /// If the path is the restored one itself and will be vacant, the number of directories that the source has above
     /// it. Those stay. The others go with the path if they are implicit and empty.
     pub lasting: Option<usize>,
+    /// The ID of a restore from another bucket. Its new directories do not get the permissions of `like`, so it
+    /// recognizes them by this [mark](Restore::directory_mark).
+    pub created_by: Option<u64>,
 }
 
 impl Parent {
@@ -86,8 +90,12 @@ impl Parent {
             let attributes = posix_acl_within(attributes, &[found.metadata.attributes.as_ref()], |_| false);
             (row.metadata.owner.clone(), attributes.mode, attributes.group, attributes.extended)
         };
-        let is_like = |like: &KeyRow| {
-            access(like) == access(found) && acl_within(&found.metadata.acl, &like.metadata.acl) == found.metadata.acl
+        let is_like = |like: &KeyRow| match self.created_by {
+            Some(restore) => found.content.restored_from == restore && is_as_private(found, like),
+            None => {
+                access(like) == access(found)
+                    && acl_within(&found.metadata.acl, &like.metadata.acl) == found.metadata.acl
+            }
         };
         match (self.id, &self.like) {
             (None, None) => true,
@@ -196,6 +204,9 @@ impl Restore {
     /// Returns the source's row as it applies in the path `index`. A copy at another path may get another owner, and
     /// has no lock, no quotas and no permission to have snapshots.
     pub(super) fn with_owner(&self, index: usize, source: KeyRow) -> KeyRow {
+        if let Some(other) = &self.other {
+            return other.inherited(source);
+        }
         if self.row.paths.get(index).is_none_or(|path| path.to.is_empty()) {
             return source;
         }
@@ -206,10 +217,16 @@ impl Restore {
         row
     }
 
+    /// Returns the `restored_from` of the directory that the restore creates from `source`.
+    pub(super) fn directory_mark(&self, source: &KeyRow) -> u64 {
+        self.before.filter(|_| self.other.is_some()).unwrap_or_else(|| source.etag_generation())
+    }
+
     /// Returns the row that a path has after it is restored from `source`.
     ///
-    /// This names every field of a row and must not use `..`, so that a new field does not compile without a decision.
-    /// One that comes from the source, and can change within a version, also belongs in `periods::described`.
+    /// This names every field of the groups that it changes, and must not use `..`, so that a new field does not
+    /// compile without a decision. One that comes from the source, and can change within a version, also belongs in
+    /// `periods::described`.
     pub(super) fn restored(&self, base: Base<'_>, source: &KeyRow) -> KeyRow {
         // `stored` is the row that describes how the data is stored.
         let (own, stored) = match base {
@@ -314,6 +331,7 @@ impl Restore {
                 restored_from: own.content.restored_from,
                 replaced_by_user: own.content.replaced_by_user,
                 has_unverified_data: own.content.has_unverified_data,
+                // These record the row's own history.
                 appended: own.content.appended,
                 snapshot_slice_bound: own.content.snapshot_slice_bound,
                 last_concat: own.content.last_concat,
@@ -333,18 +351,8 @@ impl Restore {
                 properties: own.metadata.properties.clone(),
                 deletion: own.metadata.deletion.clone(),
             },
-            origin: Origin {
-                foreign_id: own.origin.foreign_id.clone(),
-                is_replica: own.origin.is_replica,
-                mirrored: own.origin.mirrored,
-                copied_ms: own.origin.copied_ms,
-                hidden_ms: own.origin.hidden_ms,
-                has_default_retention: own.origin.has_default_retention,
-                access_changed_ms: own.origin.access_changed_ms,
-                has_imported_original: own.origin.has_imported_original,
-                access_changed_epoch: own.origin.access_changed_epoch,
-                copied_key_crc32c: own.origin.copied_key_crc32c,
-            },
+            // A restored row is no copy from another store, and a kept row stays one.
+            origin: own.origin.clone(),
         }
     }
 

@@ -19,6 +19,7 @@ use crate::core::command::{CommitKey, Intent};
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
 use crate::core::directories::times;
 use crate::core::directories::tree::{self, Arrival};
+use crate::core::keys::checksum;
 use crate::core::keys::encryption::{self, Destination};
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::snapshot::SNAPSHOT_DIRECTORY;
@@ -63,30 +64,31 @@ pub(crate) enum Step {
 impl Wanted {
     /// Returns `old` with the entry's metadata. Where and how the data is stored is up to each site.
     fn apply_to(&self, bucket: &BucketRow, old: &KeyRow) -> KeyRow {
-        let new = self.row.clone().unwrap_or_default();
+        let mut new = self.row.clone().unwrap_or_default();
+        new.content.checksum = checksum::of_mirrored(old, &new);
         let MetaRow { encryption, replication_chosen, .. } = old.metadata.meta.clone().unwrap_or_default();
         let AttributesRow { storage_policy, erasure_coding, replicas, .. } =
             old.metadata.attributes.clone().unwrap_or_default();
         let attributes =
             AttributesRow { storage_policy, erasure_coding, replicas, ..new.metadata.attributes.unwrap_or_default() };
-        let mut changed = old.clone();
-        changed.content.etag_md5 = new.content.etag_md5;
-        // Readers take the number of stored parts from the ETag.
-        changed.content.etag_parts =
-            if old.content.upload.is_empty() { new.content.etag_parts } else { old.content.etag_parts };
-        changed.content.checksum = new.content.checksum;
-        changed.metadata.content_type = new.metadata.content_type;
-        changed.metadata.meta =
-            MetaRow { encryption, replication_chosen, ..new.metadata.meta.unwrap_or_default() }.unless_empty();
-        changed.metadata.acl = new.metadata.acl;
-        changed.metadata.attributes = (attributes != AttributesRow::default()).then_some(attributes);
-        changed.metadata.modified_ms = new.metadata.modified_ms;
-        changed.metadata.backdated_from_ms = new.metadata.backdated_from_ms;
-        changed.metadata.deletion = new.metadata.deletion;
-        changed.metadata.owner = if new.metadata.owner == bucket.owner { String::new() } else { new.metadata.owner };
-        changed.identity.implicit = new.identity.implicit && old.is_subdirectory();
-        changed.identity.lease = 0;
-        changed
+        let mut row = old.clone().closed();
+        row.identity.implicit = new.identity.implicit && old.is_subdirectory();
+        row.content.adopt_digests(new.content);
+        row.metadata = Metadata {
+            modified_ms: new.metadata.modified_ms,
+            backdated_from_ms: new.metadata.backdated_from_ms,
+            content_type: new.metadata.content_type,
+            meta: MetaRow { encryption, replication_chosen, ..new.metadata.meta.unwrap_or_default() }.unless_empty(),
+            owner: if new.metadata.owner == bucket.owner { String::new() } else { new.metadata.owner },
+            acl: new.metadata.acl,
+            attributes: (attributes != AttributesRow::default()).then_some(attributes),
+            deletion: new.metadata.deletion,
+            // Only rows in `past` have these.
+            entries_changed_ms: row.metadata.entries_changed_ms,
+            child_count: row.metadata.child_count,
+            properties: row.metadata.properties,
+        };
+        row
     }
 }
 
@@ -227,18 +229,11 @@ fn whole_file(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<
     }
     let storage =
         Storage { bucket, replication, is_encrypted: meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) };
-    let data = tx.store_data(storage, commit.holder, commit.data, commit.length, tx.stamp.sequence, commit.members)?;
+    let content =
+        tx.store_data(storage, commit.holder, commit.data, commit.length, tx.stamp.sequence, commit.members)?;
     Ok(KeyRow {
         identity: Identity { generation: tx.stamp.sequence, ..Identity::default() },
-        content: key::Content {
-            length: commit.length,
-            slices: data.slices,
-            inline_replicas: data.inline_copies,
-            inline_crc32c: data.inline_crc32c,
-            has_fallback: data.has_fallback,
-            replication: key::replication_number(replication),
-            ..key::Content::default()
-        },
+        content,
         metadata: Metadata { meta, ..Metadata::default() },
         ..KeyRow::default()
     })

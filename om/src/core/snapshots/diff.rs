@@ -32,7 +32,7 @@ use crate::core::queries::list::page_limit;
 use crate::core::transaction::find_bucket;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
-use crate::tables::key::{self, KeyRow, MetaRow};
+use crate::tables::key::{self, Identity, KeyRow, MetaRow, Metadata, Origin};
 use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::{decode, past, split_u64};
 
@@ -420,41 +420,40 @@ impl Diff<'_> {
     }
 }
 
-/// Clears the fields whose change is not a modification. They include the place, the class and the encryption in which
-/// the data is stored, because every change of the data itself also changes `generation` or `appended`.
+/// Clears the fields whose change is not a modification, such as the class and the encryption of the stored data.
 pub(crate) fn normalized(row: &KeyRow) -> KeyRow {
     let mut meta = MetaRow { replication_chosen: 0, encryption: None, ..row.metadata.meta.clone().unwrap_or_default() };
     meta.headers.retain(|header| header.name != STORAGE_CLASS_HEADER);
-    let mut changed = row.clone();
-    changed.metadata.meta = Some(meta);
-    changed.content.length = row.object_length();
-    changed.content.replication = 0;
-    changed.content.slices = Vec::new();
-    changed.content.spilled_slices = 0;
-    changed.content.upload = Bytes::new();
-    changed.content.inline_replicas = 0;
-    changed.content.inline_crc32c = None;
-    changed.content.has_fallback = false;
-    changed.content.target_replication = 0;
-    changed.identity.since = 0;
-    changed.content.rewritten = 0;
-    changed.content.replaced_by_user = 0;
-    changed.content.has_unverified_data = false;
-    changed.identity.current_from_ms = 0;
-    changed.identity.current_until_ms = 0;
-    changed.identity.implicit = false;
-    changed.identity.lease = 0;
-    changed.identity.last_lease = 0;
-    changed.content.last_concat = 0;
-    changed.content.snapshot_slice_bound = 0;
-    changed.identity.renamed_by = 0;
-    changed.origin.foreign_id = String::new();
-    changed.origin.copied_key_crc32c = None;
-    changed.metadata.deletion = None;
-    changed.identity.skip_to = None;
-    changed.identity.expiry_day = 0;
-    changed.metadata.entries_changed_ms = 0;
-    changed.metadata.child_count = None;
-    changed.metadata.properties = None;
-    changed
+    #[rustfmt::skip]
+    let Identity {
+        generation, directory, inode, versioned, null_version, assigned_id,
+        since: _, implicit: _, current_from_ms: _, current_until_ms: _, lease: _, last_lease: _, renamed_by: _,
+        skip_to: _, expiry_day: _,
+    } = row.identity;
+    KeyRow {
+        identity: Identity {
+            generation,
+            directory,
+            inode,
+            versioned,
+            null_version,
+            assigned_id,
+            ..Identity::default()
+        },
+        content: row.visible_content(),
+        metadata: Metadata {
+            modified_ms: row.metadata.modified_ms,
+            backdated_from_ms: row.metadata.backdated_from_ms,
+            content_type: row.metadata.content_type,
+            meta: Some(meta),
+            owner: row.metadata.owner.clone(),
+            acl: row.metadata.acl.clone(),
+            attributes: row.metadata.attributes.clone(),
+            deletion: None,
+            entries_changed_ms: 0,
+            child_count: None,
+            properties: None,
+        },
+        origin: Origin { foreign_id: String::new(), copied_key_crc32c: None, ..row.origin },
+    }
 }

@@ -18,7 +18,7 @@ use super::{skip_pointer, undo};
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::key::{self, Content, Identity, KeyRow};
+use crate::tables::key::{self, Identity, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
 use crate::tables::snapshot::{self, ChangeRow, SnapshotRow};
 use crate::tables::usage::{self, UsageRow};
@@ -213,11 +213,9 @@ impl Tx<'_> {
     /// Snapshot diffs do not report this.
     pub fn preserve_directory(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         self.preserve_row(bucket, name, row, Fate::Superseded, 0, true)?;
-        self.write_row(bucket, name, &{
-            let mut changed = row.clone();
-            changed.identity.since = self.stamp.sequence;
-            changed
-        })
+        let mut row = row.clone();
+        row.identity.since = self.stamp.sequence;
+        self.write_row(bucket, name, &row)
     }
 
     /// Stores a key row without recording the change in the journal. Every write of a key row must end here, because
@@ -227,17 +225,13 @@ impl Tx<'_> {
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
         // Any pointer already in the row was computed for another name or an older snapshot.
         let current_from_ms = self.period_start(bucket, name, row)?;
-        let value = match (&row.identity.skip_to, row.identity.current_from_ms, row.identity.current_until_ms)
-            == (&skip_to, current_from_ms, 0)
-        {
-            true => encode(row),
-            false => encode(&{
-                let mut changed = row.clone();
-                changed.identity.skip_to = skip_to;
-                changed.identity.current_from_ms = current_from_ms;
-                changed.identity.current_until_ms = 0;
-                changed
-            }),
+        let own = &row.identity;
+        let value = if (&own.skip_to, own.current_from_ms, own.current_until_ms) == (&skip_to, current_from_ms, 0) {
+            encode(row)
+        } else {
+            let mut row = row.clone();
+            row.identity = Identity { skip_to, current_from_ms, current_until_ms: 0, ..row.identity };
+            encode(&row)
         };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         self.note_key(bucket, row)?;
@@ -282,20 +276,15 @@ impl Tx<'_> {
     /// snapshot. Returns the new row, which the caller modifies and stores.
     pub fn supersede(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
         let in_snapshot = self.last_snapshot(bucket)? >= row.since();
+        let mut new = row.clone();
         if in_snapshot {
             self.preserve_row(bucket, name, row, Fate::Superseded, 0, false)?;
+            new.identity.since = self.stamp.sequence;
+            new.content.snapshot_slice_bound = row.content.slices.len() as u32 + 1;
         } else {
             self.remove_directory_location(bucket, row, 0, false)?;
         }
-        Ok(match in_snapshot {
-            true => {
-                let mut changed = row.clone();
-                changed.identity.since = self.stamp.sequence;
-                changed.content.snapshot_slice_bound = row.content.slices.len() as u32 + 1;
-                changed
-            }
-            false => row.clone(),
-        })
+        Ok(new)
     }
 
     /// Like [`Self::supersede`], for a new row that lacks the last `count` blocks. Frees those blocks, unless they may
@@ -326,12 +315,7 @@ impl Tx<'_> {
         };
         // The row is preserved even if only its predecessors are visible, because they share its blocks.
         let past = PastRow {
-            row: Some({
-                let mut changed = row.clone();
-                changed.identity.lease = 0;
-                changed.identity.skip_to = None;
-                changed
-            }),
+            row: Some(row.preserved()),
             removed: self.stamp.sequence,
             shares_data: true,
             replaced_slices: replaced.len() as u32,
@@ -341,11 +325,9 @@ impl Tx<'_> {
             self.usage(bucket, DirectoryId::ROOT)?.add_retained(&owned);
             self.hold(bucket, holder, (name, row.since()), &owned, true)?;
         }
-        Ok(KeyRow {
-            identity: Identity { since: self.stamp.sequence, ..shortened.identity },
-            content: Content { snapshot_slice_bound, ..shortened.content },
-            ..shortened
-        })
+        shortened.identity.since = self.stamp.sequence;
+        shortened.content.snapshot_slice_bound = snapshot_slice_bound;
+        Ok(shortened)
     }
 
     /// Preserves a row that is becoming a noncurrent version, if it is visible in a snapshot. The version keeps the
@@ -372,12 +354,7 @@ impl Tx<'_> {
         // A noncurrent version's tags may have changed since the snapshot, so a row that is already preserved takes
         // precedence.
         let already_preserved = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
-        let mut preserved = already_preserved.unwrap_or_else(|| {
-            let mut changed = row.clone();
-            changed.identity.lease = 0;
-            changed.identity.skip_to = None;
-            changed
-        });
+        let mut preserved = already_preserved.unwrap_or_else(|| row.preserved());
         if let Some(directory) = row.directory_id() {
             let used = usage::get(self.view, bucket, directory)?;
             preserved.metadata.entries_changed_ms = used.entries_changed_ms;

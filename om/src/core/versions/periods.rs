@@ -171,12 +171,10 @@ impl Tx<'_> {
         let (current_until_ms, ended_by) =
             if is_current { (now_ms, self.stamp.sequence) } else { (row.identity.current_until_ms, 0) };
         if current_until_ms > row.identity.current_from_ms.max(history.complete_from_ms) {
-            let row = {
-                let mut changed = described(row);
-                changed.identity.current_from_ms = row.identity.current_from_ms;
-                changed.identity.current_until_ms = current_until_ms;
-                changed
-            };
+            let current_from_ms = row.identity.current_from_ms;
+            let mut row = described(row);
+            row.identity.current_from_ms = current_from_ms;
+            row.identity.current_until_ms = current_until_ms;
             self.batch.put(
                 period::TABLE,
                 past::key(bucket, name, current_until_ms),

@@ -15,7 +15,7 @@ use crate::core::CoreError;
 use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::transaction::Tx;
 use crate::tables::bucket::{BucketRow, Versioning};
-use crate::tables::key::{Identity, KeyRow, LockRow, Metadata, Origin};
+use crate::tables::key::{KeyRow, LockRow};
 use crate::tables::split_u64;
 use crate::tables::version::{self as table, VersionId, VersionRow};
 
@@ -93,12 +93,10 @@ impl Tx<'_> {
         row.origin.copied_key_crc32c = Some(crc32c(key.as_bytes()));
         row.origin.is_replica = self.caller.is_other_site;
         row.origin.has_imported_original = row.origin.is_replica && write.is_imported;
-        Ok(KeyRow {
-            identity: Identity { assigned_id: None, ..row.identity },
-            metadata: Metadata { modified_ms: write.modified_ms, ..row.metadata },
-            origin: Origin { foreign_id: write.version.clone(), ..row.origin },
-            ..row
-        })
+        row.origin.foreign_id.clone_from(&write.version);
+        row.identity.assigned_id = None;
+        row.metadata.modified_ms = write.modified_ms;
+        Ok(row)
     }
 
     /// Copies a delete marker, removes the copied marker `removed`, or follows the erasure of a version.

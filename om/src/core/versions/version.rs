@@ -21,6 +21,7 @@ use crate::core::command::Address;
 use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::files::storage;
 use crate::core::identity::acl;
+use crate::core::keys::checksum;
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
@@ -31,7 +32,7 @@ use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, bucket_address, find_bucket};
 use crate::core::{CoreError, NamespaceView, cluster_pair};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::key::{self, Identity, KeyRow, Metadata, Origin};
+use crate::tables::key::{self, Identity, KeyRow, Metadata};
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
@@ -95,15 +96,9 @@ impl Tx<'_> {
         bucket: &BucketRow,
         location: &EntryLocation,
         existing: Option<&KeyRow>,
-        row: KeyRow,
+        mut row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let mut row = KeyRow {
-            metadata: Metadata {
-                acl: acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?,
-                ..row.metadata
-            },
-            ..row
-        };
+        row.metadata.acl = acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?;
         // Its original may have other permissions than a new key, and they follow later.
         if self.is_from_paired_cluster(bucket, &row)? {
             row = access::with(row, om::VersionAccess::default())?;
@@ -125,28 +120,19 @@ impl Tx<'_> {
         bucket: &BucketRow,
         location: &EntryLocation,
         existing: Option<&KeyRow>,
-        row: KeyRow,
+        mut row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let row = match row.is_copy() {
-            true if !row.origin.is_replica => row,
+        match row.is_copy() {
+            true if !row.origin.is_replica => {}
             // The default retention is the primary's own, so the original has it if it should.
-            true if bucket.lock.is_some() && self.is_from_paired_cluster(bucket, &row)? => row,
+            true if bucket.lock.is_some() && self.is_from_paired_cluster(bucket, &row)? => {}
             true => {
                 let meta = object_lock::with_default(bucket, row.metadata.meta.clone(), self.stamp.now_ms);
-                KeyRow {
-                    origin: Origin { has_default_retention: meta != row.metadata.meta, ..row.origin },
-                    metadata: Metadata { meta, ..row.metadata },
-                    ..row
-                }
+                row.origin.has_default_retention = meta != row.metadata.meta;
+                row.metadata.meta = meta;
             }
-            false => KeyRow {
-                metadata: Metadata {
-                    meta: object_lock::with_default(bucket, row.metadata.meta, self.stamp.now_ms),
-                    ..row.metadata
-                },
-                ..row
-            },
-        };
+            false => row.metadata.meta = object_lock::with_default(bucket, row.metadata.meta, self.stamp.now_ms),
+        }
         let row = self.prepare_new_version(bucket, location, existing, row)?;
         if let Some(existing) = existing {
             self.unindex_entry(BucketId(bucket.id), existing)?;
@@ -312,10 +298,8 @@ impl Tx<'_> {
         self.preserve_noncurrent(bucket, &location.name, old)?;
         self.count_entry(bucket, location, old, Sign::Subtract)?;
         self.end_lease(bucket, old.identity.lease)?;
-        let row = KeyRow {
-            identity: Identity { lease: 0, current_until_ms: self.period_now(bucket)?, ..new.identity },
-            ..new
-        };
+        let mut row = new.closed();
+        row.identity.current_until_ms = self.period_now(bucket)?;
         self.add_version_row(bucket, &location.name, row, self.stamp.sequence)
     }
 
@@ -587,7 +571,8 @@ pub(crate) fn list(
         }
         match common {
             None => {
-                let info = key_info(name.clone(), &row, &bucket, false);
+                let mut info = key_info(name.clone(), &row, &bucket, false);
+                info.meta.get_or_insert_default().checksum = checksum::in_listing(&row).filter(|_| !is_marker);
                 page.last_version = position_of(&bucket, &row);
                 page.last_key = name;
                 page.versions

@@ -31,7 +31,7 @@ pub struct Content {
     pub etag_md5: Bytes,
     /// The part count in the ETag's suffix `-N`; 0 = no suffix.
     pub etag_parts: u32,
-    /// The object's S3 checksum, with the algorithm that the client chose.
+    /// The object's S3 checksum: its writer's, or else a CRC32C that is costly to derive. See `core::keys::checksum`.
     pub checksum: Option<ChecksumRow>,
     /// Sequence number of the last command that appended to the key; 0 = none.
     pub appended: u64,

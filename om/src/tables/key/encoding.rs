@@ -1,4 +1,4 @@
-//! The stored form of a [`KeyRow`]: one flat Protobuf message, with the fields of all groups in the order of their tags.
+//! The stored form of a [`KeyRow`]: one flat Protobuf message, with the fields of all groups in tag order.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{self, DecodeContext, WireType};

@@ -24,7 +24,8 @@ pub struct Identity {
     pub null_version: u64,
     /// The version ID, if it was assigned before the commit instead of being the generation.
     pub assigned_id: Option<AssignedId>,
-    /// In a versioned bucket, the start of the version's last [period](crate::tables::period); 0 = before the history began.
+    /// In a versioned bucket, the start of the version's last [period](crate::tables::period); 0 = before the
+    /// history began.
     pub current_from_ms: u64,
     /// For a noncurrent version, the end of that period; 0 = the row has none.
     pub current_until_ms: u64,

@@ -12,7 +12,8 @@ pub struct Metadata {
     pub modified_ms: u64,
     /// If a client has set `modified_ms` back, the time that the key had before; otherwise 0.
     pub backdated_from_ms: u64,
-    /// The content type as a 1-based index into [`CONTENT_TYPES`](super::CONTENT_TYPES); 0 = absent, or stored in `meta`.
+    /// The content type as a 1-based index into [`CONTENT_TYPES`](super::CONTENT_TYPES); 0 = absent, or stored in
+    /// `meta`.
     pub content_type: u32,
     /// Headers, user metadata and other optional metadata.
     pub meta: Option<MetaRow>,

@@ -14,6 +14,7 @@ mod object_meta;
 mod origin;
 mod row;
 mod slice;
+mod transitions;
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
@@ -30,7 +31,8 @@ pub use self::object_meta::{
 };
 pub use self::origin::Origin;
 pub use self::row::KeyRow;
-pub use self::slice::{Slice, blocks, compact, slices};
+pub use self::slice::{Slice, blocks, compact};
+pub use self::transitions::Placement;
 
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");

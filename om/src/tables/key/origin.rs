@@ -11,7 +11,8 @@ pub struct Origin {
     pub mirrored: u64,
     /// If a replica write has asserted `modified_ms`, the time of that write; otherwise 0.
     pub copied_ms: u64,
-    /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory above.
+    /// If a replica write created the version, the CRC-32C of its key, by which a rename shows, also of a directory
+    /// above.
     pub copied_key_crc32c: Option<u32>,
     /// If the other site has erased the version, the time at which this copy was hidden; otherwise 0. See
     /// `core::versions::hidden`.

@@ -6,9 +6,7 @@ use ozone_kvstore::Result;
 use ozone_proto::common::v1 as common;
 use ozone_proto::om::v1 as om;
 
-use super::{
-    Content, EncryptionRow, Identity, Metadata, Origin, Slice, TABLE, blocks, compact, replication_of, unpack_meta,
-};
+use super::{Content, EncryptionRow, Identity, Metadata, Origin, Slice, TABLE, blocks, replication_of, unpack_meta};
 use crate::tables;
 use crate::tables::upload::UploadId;
 
@@ -115,17 +113,6 @@ impl KeyRow {
     /// Returns the filesystem attributes in wire form. `full` includes the extended attributes.
     pub fn attributes(&self, full: bool) -> Option<om::Attributes> {
         self.metadata.attributes.as_ref().map(|row| row.to_wire(full))
-    }
-
-    /// Appends slices, which have their lengths.
-    pub fn append(&mut self, slices: Vec<Slice>) {
-        if let [only] = &mut self.content.slices[..]
-            && only.sealed_length == 0
-        {
-            only.sealed_length = self.content.length;
-        }
-        self.content.length += slices.iter().map(|slice| slice.sealed_length).sum::<u64>();
-        self.content.slices.extend(compact(slices, self.content.length, 0));
     }
 
     /// Returns the total length of the last `count` blocks.

@@ -25,7 +25,8 @@ pub struct Slice {
     #[prost(uint64, tag = "6")]
     pub hidden_length: u64,
     /// Sequence number of the command that committed the block, or of a grant if the file had a write stream; 0 = not
-    /// before the key's generation, or unknown for a part. It decides which [pins](crate::tables::pinned) hold the block.
+    /// before the key's generation, or unknown for a part. It decides which [pins](crate::tables::pinned) hold the
+    /// block.
     #[prost(uint64, tag = "7")]
     pub committed: u64,
     /// Sequence number of the command in which a copy shared the block; 0 = none. Since layout version 5.
@@ -44,11 +45,6 @@ impl Slice {
     pub const fn length_in(&self, row_length: u64) -> u64 {
         if self.sealed_length == 0 { row_length } else { self.sealed_length }
     }
-}
-
-/// Converts a writer's blocks to the slices of a row that is `length` bytes long.
-pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
-    compact(blocks.iter().map(Slice::of).collect(), length, 0)
 }
 
 /// Omits from slices what follows from their row, which is `length` bytes long and has this `generation`, or 0.
@@ -86,6 +82,7 @@ mod tests {
     fn single_block_omits_its_length() {
         let block = common::Block { id: 7 << 24 | 10, epoch: 1, length: 4096, crc32c: 9 };
         let two = [block, common::Block { id: 7 << 24 | 11, ..block }];
+        let slices = |blocks: &[common::Block], length| compact(blocks.iter().map(Slice::of).collect(), length, 0);
         assert_eq!(slices(&[block], 4096)[0].sealed_length, 0);
         for (list, length) in [(&two[..1], 4096), (&two[..], 8192)] {
             let decoded: Vec<_> = blocks(&slices(list, length), length).unwrap().into_iter().map(|(_, b)| b).collect();
