@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "generated code; the .proto files carry the documentation")]
 
+pub mod checksum;
 pub mod convert;
 mod envelope;
 pub mod inode;

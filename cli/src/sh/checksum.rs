@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use ozone_client::KeyReader;
+use ozone_client::copy::read_crc32c;
 use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::write::stored_crc32c;
-use ozone_common::checksum::{crc32c, crc32c_combine};
 use serde::Serialize;
 
 use super::get::lookup_request;
@@ -76,12 +75,4 @@ impl ChecksumArgs {
             Ok(output.show(&json, || format!("{path}\t{}\t{}", json.algorithm, json.checksum))?)
         })
     }
-}
-
-async fn read_crc32c(mut reader: KeyReader) -> Result<u32> {
-    let mut crc = 0;
-    while let Some(bytes) = reader.next().await? {
-        crc = crc32c_combine(crc, crc32c(&bytes), bytes.len() as u64);
-    }
-    Ok(crc)
 }

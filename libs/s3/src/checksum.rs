@@ -121,6 +121,21 @@ pub fn is_checksum_of_empty_body(name: &[u8], value: &[u8]) -> bool {
     EMPTY_BODY_CHECKSUMS.iter().any(|(header, checksum)| header.as_bytes() == name && checksum.as_bytes() == value)
 }
 
+/// Formats a checksum for headers and documents. A composite checksum has the number of parts as a suffix.
+pub fn checksum_text(checksum: &om::Checksum) -> String {
+    let mut text = STANDARD.encode(&checksum.value);
+    if checksum.composite && checksum.parts != 0 {
+        text.push('-');
+        text.push_str(&checksum.parts.to_string());
+    }
+    text
+}
+
+/// Formats an object's checksum for people, as its algorithm and the value that S3 reports: `CRC32C yZRlqg==`.
+pub fn describe_checksum(checksum: &om::Checksum) -> Option<String> {
+    Some(format!("{} {}", Algorithm::from_number(checksum.algorithm)?.name(), checksum_text(checksum)))
+}
+
 /// A checksum computed directly over data. It is never a composite checksum of multipart upload parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Checksum {

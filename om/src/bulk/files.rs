@@ -78,6 +78,7 @@ impl Commands<'_> {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         }))?;

@@ -17,7 +17,7 @@ use super::access::{self, Extent};
 use super::command::*;
 use super::queries::read::{self, KeyDetails};
 use super::snapshots::diff;
-use super::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name, put};
+use super::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, name, put, whole_key};
 use super::{CoreError, DirectoryCache, NamespaceView, execute, invariants};
 use crate::core::command::Intent;
 use crate::prepare::operations::required_access;
@@ -146,6 +146,13 @@ impl MeteredBucket {
         }
     }
 
+    /// Writes a key that shares all blocks of `from`.
+    pub fn copy(&mut self, from: &str, to: &str) {
+        let (length, shared) = whole_key(&self.fixture.store, self.address.clone(), name(from.as_bytes())).unwrap();
+        let data = Data::Blocks { blocks: Vec::new(), grants: Vec::new(), shared: Some(shared) };
+        self.run(Command::CommitKey(CommitKey { length, data, ..put(self.address.clone(), to.as_bytes(), "o", "") }));
+    }
+
     /// Deletes a key or, unless `version` is empty, one of its versions.
     pub fn delete(&mut self, key: &str, version: &str) {
         self.run(Command::DeleteKey(DeleteKey {
@@ -186,7 +193,7 @@ impl MeteredBucket {
     }
 
     /// Returns a new block and its grant.
-    fn block(&mut self, length: u64) -> (Block, GrantId) {
+    pub fn block(&mut self, length: u64) -> (Block, GrantId) {
         self.containers += 1;
         let container = (1 << 12) + self.containers;
         self.run(Command::AcquireGrant(AcquireGrant {
@@ -246,6 +253,7 @@ impl MeteredBucket {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         }));

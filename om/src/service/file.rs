@@ -10,8 +10,8 @@ use ozone_proto::om::v1::{self as om, om_response::Op, set_storage::Change};
 
 use super::{Context, FileService, reply};
 use crate::blocks::tokens::TokenRange;
-use crate::core::command::{AddedBytes, 
-    Command, ConcatFiles, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile,
+use crate::core::command::{
+    AddedBytes, Command, ConcatFiles, ObjectMetadata, OpenFile, OpenMode, SetStorage, StorageChange, SyncFile,
 };
 use crate::core::files::{file, stream};
 use crate::log::Log;

@@ -92,7 +92,10 @@ impl<B: Backend> MetadataService<B> {
         let limit = number_header(&request.headers, "x-amz-max-parts", LIST_LIMIT_MAX)?.min(LIST_LIMIT_MAX);
         let marker = number_header(&request.headers, "x-amz-part-number-marker", 0)?.min(PART_NUMBER_MAX);
         // One more part shows whether the page is truncated.
-        let info = self.stat_with_parts(&request, marker + 1, if requested.parts { limit + 1 } else { 0 }).await?;
+        let part_count = if requested.parts { limit + 1 } else { 0 };
+        let want_checksum = requested.checksum;
+        let wanted = om::LookupKey { first_part: marker + 1, part_count, want_checksum, ..Default::default() };
+        let info = self.stat_with(&request, wanted).await?;
         Keyring::check_customer_key(encryption_of(&info), customer_key_for_read(&request.headers)?.as_ref())?;
         if let Some(response) = object::check_preconditions(&request, &info)? {
             return Ok(response);

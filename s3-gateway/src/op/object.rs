@@ -7,11 +7,12 @@ use ozone_client::proto::om::v1 as om;
 use ozone_client::upload::Sink;
 use ozone_common::ErrorCode;
 use ozone_common::limits::PART_NUMBER_MAX;
+use ozone_s3::checksum::checksum_text;
 use ozone_s3::etag::ETag;
 
 use super::backend::{Backend, ObjectWriter};
 use super::version::put_version;
-use super::{ObjectRef, Request, checksum_text, checksum_type};
+use super::{ObjectRef, Request, checksum_type};
 use crate::body::Algorithm;
 use crate::condition::{ConditionResult, ReadConditions, UnsupportedCondition, write_conditions};
 use crate::error::{S3Code, S3Error, S3Result};

@@ -101,20 +101,14 @@ impl<B: Backend> MetadataService<B> {
     /// # Errors
     /// The errors of [`AccessService::lookup_authorized`] and [`reject_delete_marker`].
     pub(super) async fn stat(&self, request: &Request) -> S3Result<om::KeyInfo> {
-        self.stat_with_parts(request, 0, 0).await
+        self.stat_with(request, om::LookupKey::default()).await
     }
 
-    /// Like [`MetadataService::stat`], but lists at least the first `part_count` parts from the number `first_part`.
-    pub(super) async fn stat_with_parts(
-        &self,
-        request: &Request,
-        first_part: u32,
-        part_count: u32,
-    ) -> S3Result<om::KeyInfo> {
+    /// Like [`MetadataService::stat`], but also returns the parts and the checksum that `wanted` requests.
+    pub(super) async fn stat_with(&self, request: &Request, wanted: om::LookupKey) -> S3Result<om::KeyInfo> {
         let mut object = self.shared.target_object(request)?;
         let version = version_of(&request.query)?;
-        let lookup =
-            om::LookupKey { version: version.to_owned(), markers: true, first_part, part_count, ..Default::default() };
+        let lookup = om::LookupKey { version: version.to_owned(), markers: true, ..wanted };
         let found = reject_delete_marker(
             self.access.lookup_authorized(request, action(request), &mut object, lookup).await?,
             version,

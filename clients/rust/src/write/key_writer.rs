@@ -215,6 +215,7 @@ impl KeyWriter {
     async fn write_encrypted(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         let ctx = self.step_context();
         self.cipher.start(&self.client, &ctx).await?;
+        self.cipher.add_to_checksum(&bytes);
         while let Some(frame) = self.cipher.next_stored(&mut bytes)? {
             self.write_inner(frame).await?;
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ozone_common::checksum::{crc32c, crc32c_combine};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::checksum::combined_crc32c;
 use ozone_proto::common::v1::Durability;
 use ozone_proto::om::v1 as om;
 use tokio::time::Instant;
@@ -117,14 +118,10 @@ impl Client {
             if let Some(item) = to_encrypt {
                 writer.cipher = Cipher::for_work(item, encryption.take());
             }
-            let mut plaintext_crc32c = 0;
             while writer.length() < length {
                 let started = Instant::now();
                 let bytes = source.next(length - writer.length()).await?;
                 let count = bytes.len();
-                if to_encrypt.is_some() {
-                    plaintext_crc32c = crc32c_combine(plaintext_crc32c, crc32c(&bytes), count as u64);
-                }
                 writer.write(bytes).await?;
                 if let Some(pacer) = pacer() {
                     // The step includes the write. A full window would reach the disks as one burst.
@@ -136,7 +133,7 @@ impl Client {
             let started = Instant::now();
             let copy = writer.finish().await?;
             encryption = copy.hold.content.encryption().cloned();
-            let part_crc32c = if to_encrypt.is_some() { plaintext_crc32c } else { copy.crc32c };
+            let part_crc32c = copy.hold.content.plaintext_crc32c().unwrap_or(copy.crc32c);
             copied_crc32c = crc32c_combine(copied_crc32c, part_crc32c, copy.length);
             copies.push(copy);
             if let Some(pacer) = pacer() {
@@ -170,8 +167,10 @@ impl Client {
 /// Returns the CRC32C of a key's stored bytes without reading them. `found` must be the result of a lookup of the whole
 /// key with `want_data`. For an encrypted key, this is the checksum of the ciphertext.
 pub fn stored_crc32c(found: &om::KeyFound) -> u32 {
-    let blocks = found.blocks.iter().filter_map(|located| located.block);
-    blocks.fold(crc32c(&found.inline), |sum, block| crc32c_combine(sum, block.crc32c, block.length))
+    match found.blocks.is_empty() {
+        true => crc32c(&found.inline),
+        false => combined_crc32c(found.blocks.iter().filter_map(|located| located.block)),
+    }
 }
 
 /// Returns the stored length of each part. A key without parts counts as one part.

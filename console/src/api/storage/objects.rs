@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
+use ozone_s3::checksum::describe_checksum;
 use ozone_s3::etag::ETag;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -183,6 +184,8 @@ struct ObjectDetails {
     modified: Time,
     /// The ETag that S3 reports, without quotes.
     etag: String,
+    /// The algorithm and the value that S3 reports, such as `CRC32C yZRlqg==`. Null if the object has no checksum.
+    checksum: Option<String>,
     owner: String,
     replication: String,
     /// The stored HTTP headers, such as `content-type`.
@@ -214,7 +217,8 @@ async fn get_object(
     Path(path): Path<BucketPath>,
     Query(query): Query<ObjectQuery>,
 ) -> Result<Json<ObjectDetails>, ApiError> {
-    let (info, _) = query.look_up(&state, &caller, &path, false).await?;
+    let selection = om::LookupKey { want_checksum: true, ..Default::default() };
+    let (info, _) = query.look_up_with(&state, &caller, &path, selection).await?;
     let etag = ETag::from_key(&info).to_string();
     let encryption = ObjectEncryption::of(&info);
     let preview = ObjectPreview::of(&query.key, &info).map(|(preview, _)| preview);
@@ -227,6 +231,7 @@ async fn get_object(
         size: info.length,
         modified: Time(info.modified_ms),
         etag,
+        checksum: meta.checksum.as_ref().and_then(describe_checksum),
         owner: info.owner,
         replication: info.replication,
         headers: meta.headers.into_iter().collect(),

@@ -289,6 +289,7 @@ impl Test {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         }))
@@ -597,6 +598,7 @@ fn a_pin_keeps_the_block_of_a_write_stream() {
                 epoch: 0,
                 concat_id: 0,
                 sets_time: None,
+                added: None,
                 crc_format: None,
                 members: 1,
             })

@@ -96,6 +96,15 @@ pub struct OpenFile {
     pub call_id: u64,
 }
 
+/// The bytes after a file's present end, or all of its bytes if a sync replaces them.
+#[derive(Clone, Copy, Debug)]
+pub struct AddedBytes {
+    /// Their number.
+    pub length: u64,
+    /// Their CRC32C.
+    pub crc32c: u32,
+}
+
 /// Arguments of [`Command::SyncFile`](super::Command::SyncFile).
 #[derive(Clone, Debug)]
 pub struct SyncFile {
@@ -111,6 +120,8 @@ pub struct SyncFile {
     pub length: u64,
     /// The segments that the data forms, if it is encrypted.
     pub segments: Vec<SegmentRow>,
+    /// The writer's description of the plaintext that it adds to an encrypted file.
+    pub added: Option<AddedBytes>,
     /// The blocks or inline value to add.
     pub data: Data,
     /// Whether to close the file and end its lease.
@@ -129,4 +140,11 @@ pub struct SyncFile {
     pub crc_format: Option<CrcFormat>,
     /// The current number of members in the OM group.
     pub members: u32,
+}
+
+impl SyncFile {
+    /// Returns the length of the data without the overhead of encryption.
+    pub fn object_length(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.length).reduce(u64::saturating_add).unwrap_or(self.length)
+    }
 }

@@ -1,5 +1,6 @@
 //! Keys: commits, deletes, rewrites, preconditions and metadata changes.
 
+pub(crate) mod checksum;
 pub(crate) mod commit;
 pub(super) mod condition;
 pub(crate) mod encryption;
@@ -8,6 +9,8 @@ pub(super) mod key;
 pub(super) mod metadata;
 pub(super) mod rewrite;
 
+#[cfg(test)]
+mod checksum_test;
 #[cfg(test)]
 mod replication_test;
 #[cfg(test)]

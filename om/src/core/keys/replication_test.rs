@@ -350,6 +350,7 @@ fn open_files_keep_the_replication_that_they_were_created_with() {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         };

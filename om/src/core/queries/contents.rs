@@ -100,8 +100,18 @@ pub(super) fn read(
 
 /// Returns all blocks of a key in order.
 pub(crate) fn all_blocks(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Vec<(BlockId, Block)>> {
-    let contents = read(view, bucket, row, &om::LookupKey { want_data: true, ..Default::default() }, usize::MAX)?;
-    Ok(contents.into_iter().flat_map(|contents| contents.blocks).map(|(id, block, _)| (id, block)).collect())
+    Ok(all_blocks_within(view, bucket, row, usize::MAX)?.unwrap_or_default())
+}
+
+/// Like [`all_blocks`], but returns `None` if that needs more than `parts_max` part rows.
+pub(crate) fn all_blocks_within(
+    view: &dyn Read,
+    bucket: BucketId,
+    row: &KeyRow,
+    parts_max: usize,
+) -> Result<Option<Vec<(BlockId, Block)>>> {
+    let contents = read(view, bucket, row, &om::LookupKey { want_data: true, ..Default::default() }, parts_max)?;
+    Ok(contents.map(|contents| contents.blocks.into_iter().map(|(id, block, _)| (id, block)).collect()))
 }
 
 /// Returns the slices of the parts that overlap a range of a key, and the row's own if they follow, in order. Each has

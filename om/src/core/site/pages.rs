@@ -17,6 +17,7 @@ use super::Site;
 use super::rounds::find_snapshot;
 use crate::core::directories::path::find;
 use crate::core::directories::times;
+use crate::core::keys::checksum;
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::{directory_path, journal, row_at};
 use crate::core::snapshots::moves::{Interval, Moves};
@@ -160,7 +161,11 @@ impl Page<'_> {
             } else {
                 row.metadata.owner.clone()
             },
-            meta: Some(om::ObjectMeta { encryption: row.encryption().map(encryption), ..row.object_meta(true) }),
+            meta: Some(om::ObjectMeta {
+                encryption: row.encryption().map(encryption),
+                checksum: checksum::of_row(row),
+                ..row.object_meta(true)
+            }),
             attributes: row.attributes(true),
             acl: row.metadata.acl.iter().map(|entry| Entry::from(entry).to_string()).collect(),
             is_implicit: row.identity.implicit,

@@ -71,6 +71,7 @@ impl SnapshotTest {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             holder: client(1),
             address: self.bucket.clone(),

@@ -37,6 +37,7 @@ fn write(test: &mut Test, replication: Replication, mode: OpenMode, lengths: &[u
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         }));
@@ -82,6 +83,17 @@ fn appends_fragment_a_copy_again_and_a_snapshot_delays_the_next() {
     test.bucket.snapshot("s");
     assert_eq!((test.drain(), test.keys(|progress| progress.skipped)), (0, 1));
     test.bucket.delete_snapshot("s");
+    assert_eq!(test.drain(), 1);
+}
+
+#[test]
+fn a_file_that_shares_its_blocks_stays_fragmented() {
+    let mut test = with_bucket(coded());
+    write(&mut test, coded(), OpenMode::Create, &[2 * MIB; 24]);
+    test.bucket.copy("file", "other");
+    assert_eq!((test.drain(), test.keys(|progress| progress.left)), (0, 0));
+    test.bucket.delete("other", "");
+    write(&mut test, coded(), OpenMode::Append, &[2 * MIB]);
     assert_eq!(test.drain(), 1);
 }
 

@@ -105,6 +105,7 @@ function ObjectFacts({ object }: { object: Schema["ObjectDetails"] }) {
         ["Type", contentType ? <Name value={contentType} /> : "Not set"],
         ["Modified", <Time value={object.modified} exact />],
         ["ETag", <code>{object.etag}</code>],
+        Boolean(object.checksum) && ["Checksum", <code>{object.checksum}</code>],
         Boolean(object.versionId) && ["Version", <code>{object.versionId}</code>],
         ["Owner", <Name value={object.owner} />],
         ["Replication", formatReplication(object.replication)],
