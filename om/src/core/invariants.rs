@@ -2,7 +2,8 @@
 //! use them.
 //!
 //! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted` or
-//!   `pinned`, or an unused ID of a live grant. A shared block has exactly as many further slices as its rows count.
+//!   `pinned`, or an unused ID of a live grant. A shared block has exactly as many further slices as its rows count,
+//!   and a lineage's count is below the number of its slices.
 //! - *Pins*: every window has a hold, and holds the rows of `pinned` that it owns. Each owner's share is the sum of its
 //!   rows. The running totals in `deleted` ascend.
 //! - *Granted once*: every used block of a live grant is referenced or freed, and no two live grants share a block.
@@ -33,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::id::{BlockId, BucketId, DirectoryId};
 use ozone_common::replication::Replication;
 use ozone_kvstore::{Direction, Read, Result, Table};
 use prost::Message;
@@ -50,7 +51,7 @@ use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, Deleted
 use crate::tables::event;
 use crate::tables::grant::{self, GrantRow};
 use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, Slice};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::part::{self, PartRow};
@@ -76,6 +77,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_grants(view)?;
     checker.check_keys(view)?;
     checker.check_parts(view)?;
+    checker.check_lineages(view)?;
     checker.check_delete_queue(view)?;
     checker.check_snapshots(view)?;
     checker.violations.extend(super::snapshots::skip_pointer::check(view)?);
@@ -116,6 +118,8 @@ struct Checker {
     owners: BTreeMap<u64, String>,
     /// For each shared block, the number of its additional owners that were not found yet.
     extra_owners: BTreeMap<u64, u64>,
+    /// The number of slices in each lineage.
+    lineages: BTreeMap<Lineage, u64>,
     used_blocks: BTreeSet<u64>,
     usage: BTreeMap<(u64, u64), UsageRow>,
     /// The parent of each directory in the FSO buckets, by bucket ID and directory ID.
@@ -268,6 +272,24 @@ impl Checker {
         let counted = meta::get(view, GlobalCounter::CopiedBytes)?;
         if counted != saved {
             self.violations.push(format!("copies save {saved} bytes, but the counter is {counted}"));
+        }
+        Ok(())
+    }
+
+    fn count_slices(&mut self, bucket: BucketId, slices: &[Slice]) {
+        slices.iter().for_each(|slice| *self.lineages.entry(Lineage::of(bucket, slice)).or_default() += 1);
+    }
+
+    /// Checks that each lineage's count ends before its slices do. Otherwise no removal would lower the block's count.
+    fn check_lineages(&mut self, view: &dyn Read) -> Result<()> {
+        for (row_key, row_value) in rows(view, shared::TABLE)? {
+            let lineage = Lineage::from_key(&row_key)?;
+            let SharedRow { extra_owners, .. } = decode(shared::TABLE, row_value)?;
+            let slices = self.lineages.get(&lineage).copied().unwrap_or(0);
+            if extra_owners >= slices {
+                self.violations
+                    .push(format!("{lineage:?} counts {extra_owners} further owners, but has {slices} slices"));
+            }
         }
         Ok(())
     }
@@ -478,6 +500,7 @@ impl Checker {
     /// Checks that the data that a row references exists, has the right length and belongs to no other row.
     fn check_content(&mut self, view: &dyn Read, bucket: BucketId, name: &str, row: &KeyRow) -> Result<()> {
         let mut length = 0;
+        self.count_slices(bucket, &row.content.slices);
         for (id, block) in row.blocks()? {
             length += block.length;
             self.add_owner(id.get(), name.to_owned());
@@ -535,6 +558,7 @@ impl Checker {
             if !self.uploads.contains(&upload_key) {
                 self.violations.push(format!("part {number} of upload {id} is orphaned"));
             }
+            self.count_slices(bucket, &row.slices);
             for slice in &row.slices {
                 self.add_owner(slice.block, format!("part {number} of upload {id}"));
             }
@@ -648,7 +672,10 @@ impl Checker {
         Tally::ALL.into_iter().flat_map(|tally| tally.check(view).unwrap()).for_each(report);
         let references = References::collect(view, &Selection { listed: BTreeSet::new(), from: 0 }, usize::MAX)?;
         let mut unseen = self.owners.clone();
+        let mut doubtful = Vec::new();
         for (container, referenced) in &references.containers {
+            let locals = referenced.screen.doubtful();
+            doubtful.extend(locals.iter().filter_map(|local| BlockId::new(container << 24 | u64::from(local))));
             for block in referenced.needed.iter().map(|local| container << 24 | u64::from(local)) {
                 let owner = unseen.remove(&block);
                 if owner.as_ref().is_none_or(|owner| owner.starts_with("delete") || owner.starts_with("live grant")) {
@@ -660,6 +687,10 @@ impl Checker {
             }
         }
         self.violations.extend(unseen.into_iter().map(|(block, owner)| format!("fsck misses {block:#x} of {owner}")));
+        if !doubtful.is_empty() {
+            let miscounts = super::fsck::owners::recount(view, &doubtful)?;
+            self.violations.extend(miscounts.iter().map(|miscount| format!("fsck reports {:?}", miscount.findings())));
+        }
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use prost::Message;
 
 use super::access::{self, Extent};
 use super::command::*;
+use super::queries::read;
 use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::core::command::{Intent, NewObject};
 use crate::migrate;
@@ -303,4 +304,27 @@ pub(super) fn delete(address: Address, key: &[u8]) -> Command {
 
 pub(super) fn name(key: &[u8]) -> KeyName {
     KeyName::new(key.to_vec()).unwrap()
+}
+
+/// Returns the length of a key that is not encrypted, and its blocks as an admin's copy names them, if it has any.
+pub(crate) fn whole_key(
+    view: &dyn ozone_kvstore::Read,
+    address: Address,
+    key: KeyName,
+) -> Option<(u64, Box<SharedBlocks>)> {
+    let view = NamespaceView::uncached(view);
+    let found = read::find_key(&view, &address, &key, Default::default()).ok()?;
+    let blocks = Vec::from_iter(read::describe_key(&view, &key, &found, true).unwrap().blocks.iter().map(|it| it.1.id));
+    let (length, reader) = (found.row.content.length, Caller { admin: true, ..Caller::default() });
+    let shared = SharedBlocks {
+        reader,
+        required: Vec::new(),
+        address,
+        key,
+        version: None,
+        range: 0..length,
+        blocks,
+        position: 0,
+    };
+    (!shared.blocks.is_empty()).then(|| (length, Box::new(shared)))
 }

@@ -3,7 +3,8 @@
 //! ```text
 //!  for each range of containers whose references fit into memory:
 //!      scan the references ─▶ list the replicas ─▶ candidates?
-//!                                                    └─▶ scan again ─▶ list the remaining orphans again ─▶ findings
+//!                                                    └─▶ scan again ─▶ list the remaining orphans again
+//!                                                        ─▶ recount the owners of doubtful blocks ─▶ findings
 //!  recount the counters ─▶ count the affected keys
 //! ```
 //! docs/internals/fsck.md explains why each step is needed.
@@ -21,14 +22,14 @@ use ozone_proto::om::v1::{FsckContainer, FsckCounter, FsckPhase, FsckTotals};
 
 use super::Job;
 use super::cluster::{self, BATCH_MAX, Inspection, Record};
-use super::findings::{ContainerFindings, Findings};
+use super::findings::{ContainerFindings, Findings, next_miscounted};
 use crate::core::command::Command;
-use crate::core::fsck::keys;
 use crate::core::fsck::local_set::LocalSet;
 use crate::core::fsck::references::{Referenced, References, Selection};
 use crate::core::fsck::repair::FsckCommand;
 use crate::core::fsck::tallies::Tally;
 use crate::core::fsck::usage::UsageErrors;
+use crate::core::fsck::{keys, owners};
 use crate::core::{CoreError, NamespaceView};
 use crate::error::store;
 use crate::log::Log;
@@ -129,16 +130,23 @@ impl<L: Log> Job<'_, L> {
     /// Compares a container's replicas with its references, which must be older than `record`.
     async fn compare(&self, mut record: Record, referenced: &Referenced) -> Result<Compared, Error> {
         let nothing = LocalSet::default();
-        let Inspection { holdings, mut cause, .. } = self.inspect(&mut record, &referenced.needed, &nothing).await?;
+        let Inspection { holdings, cause, .. } = self.inspect(&mut record, &referenced.needed, &nothing).await?;
         let damage = holdings.damage(&referenced.needed);
         let mut orphans = record.freeable(&holdings);
         referenced.remove_from(&mut orphans);
-        if cause.is_empty() && !damage.is_empty() {
-            cause = "the blocks were deleted, or the replicas lack them".to_owned();
+        let miscounted = referenced.screen.doubtful();
+        let mut candidates = ContainerFindings { damage, orphans, orphan_bytes: 0, miscounted, cause };
+        if candidates.cause.is_empty() && !candidates.damage.is_empty() {
+            candidates.add_cause("the blocks were deleted, or the replicas lack them");
+        }
+        if !referenced.screen.freed_early.is_empty() {
+            candidates.damage.lose(&referenced.screen.freed_early);
+            candidates
+                .add_cause("blocks are queued for deletion although they have owners, so repair the counters now");
         }
         Ok(Compared {
             id: record.id(),
-            candidates: ContainerFindings { damage, orphans, orphan_bytes: 0, cause },
+            candidates,
             blocks: referenced.needed.len(),
             is_live: record.is_live()?,
             is_partly_listed: holdings.is_partly_listed(),
@@ -197,6 +205,7 @@ impl<L: Log> Check<'_, L> {
         drop(references);
         self.report(FsckPhase::Confirming);
         self.confirm(&mut candidates).await?;
+        self.count_owners(&mut candidates).await?;
         candidates.into_iter().for_each(|(id, found)| self.add_findings(id, found));
         Ok(next)
     }
@@ -239,7 +248,8 @@ impl<L: Log> Check<'_, L> {
     /// Removes the candidates that concurrent changes explain.
     async fn confirm(&self, candidates: &mut BTreeMap<u64, ContainerFindings>) -> Result<(), Error> {
         let job = self.job;
-        let mut selection = Selection::only(candidates.keys().copied());
+        let compared = candidates.iter().filter(|(_, it)| !it.damage.is_empty() || !it.orphans.is_empty());
+        let mut selection = Selection::only(compared.map(|(id, _)| *id));
         while !selection.is_empty() {
             // ORDER: this scan follows the listing. A block that is still needed was needed throughout, and a listed
             // block that has no reference now can never get one.
@@ -268,6 +278,28 @@ impl<L: Log> Check<'_, L> {
         Ok(())
     }
 
+    /// Recounts the owners of the doubtful blocks, and keeps those whose counts are wrong.
+    async fn count_owners(&mut self, candidates: &mut BTreeMap<u64, ContainerFindings>) -> Result<(), Error> {
+        let mut wrong: BTreeMap<u64, LocalSet> = BTreeMap::new();
+        let mut blocks = next_miscounted(candidates, &[], self.job.limits.memory);
+        while !blocks.is_empty() {
+            let next = next_miscounted(candidates, &blocks, self.job.limits.memory);
+            for miscount in self.job.scan(move |view| Ok(owners::recount(view, &blocks)?)).await? {
+                wrong.entry(miscount.block.container().get()).or_default().insert(miscount.block.local(), 1);
+                let findings = miscount.findings();
+                self.add_counters(findings.len() as u64, findings);
+            }
+            blocks = next;
+        }
+        for (id, found) in candidates {
+            found.miscounted = wrong.remove(id).unwrap_or_default();
+            if !found.miscounted.is_empty() && found.cause.is_empty() {
+                found.add_cause("the owners of blocks are miscounted");
+            }
+        }
+        Ok(())
+    }
+
     fn add_findings(&mut self, id: u64, found: ContainerFindings) {
         if found.is_empty() {
             return self.set_recheck(id, false);
@@ -285,6 +317,7 @@ impl<L: Log> Check<'_, L> {
         }
         if self.findings_size > self.job.limits.memory {
             self.is_truncated = true;
+            self.findings.has_dropped_miscounts |= !found.miscounted.is_empty();
             return;
         }
         self.findings_size += found.size();
@@ -321,6 +354,8 @@ impl<L: Log> Check<'_, L> {
             self.findings.tallies.extend((!wrong.is_empty()).then_some(tally));
             self.add_counters(wrong.len() as u64, wrong);
         }
+        let wrong = Vec::from_iter(self.job.scan(|view| Ok(owners::check_copied_bytes(view)?)).await?);
+        self.add_counters(wrong.len() as u64, wrong);
         Ok(())
     }
 

@@ -8,6 +8,8 @@ mod cluster;
 mod findings;
 #[cfg(test)]
 mod model_test;
+#[cfg(test)]
+mod owners_test;
 mod repair;
 mod scan;
 #[cfg(test)]
@@ -37,14 +39,14 @@ const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(100);
 /// The resources that a check may use.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// Bytes of each of these: the references of one pass, its candidate findings, and the findings that are kept.
+    /// Bytes of each of these: a pass's references, a recount, the candidate findings, and those that are kept.
     memory: usize,
     /// The minimum time between two saves of the progress.
     save_interval: Duration,
 }
 
-/// LIMIT: 64 MiB hold the references to about 400 million small blocks, or to 200,000 containers of large blocks.
-const LIMITS: Limits = Limits { memory: 64 << 20, save_interval: Duration::from_secs(2) };
+/// LIMIT: 128 MiB hold the references to about 400 million small blocks, or to 300,000 containers of large blocks.
+const LIMITS: Limits = Limits { memory: 128 << 20, save_interval: Duration::from_secs(2) };
 
 /// The work that a run is waiting for.
 #[derive(Debug)]

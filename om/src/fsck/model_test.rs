@@ -19,7 +19,7 @@ use super::test_support::{BLOCK_LENGTH, Cluster, State, address, admin, allow_sn
 use super::{Limits, step};
 use crate::config::Config;
 use crate::core::command::{Command, Rename};
-use crate::core::fsck::repair::FsckCommand;
+use crate::core::fsck::repair::{Differences, FsckCommand};
 use crate::core::fsck::usage::Field;
 use crate::core::invariants;
 use crate::log::Log;
@@ -34,15 +34,15 @@ use crate::tables::{self, encode, event, identity, key, open, restore, usage};
 /// Memory for about a dozen containers, so that a check takes several passes.
 const LIMITS: Limits = Limits { memory: 4000, save_interval: Duration::ZERO };
 
-struct Test {
-    om: Om<Arc<LocalLog>>,
-    cluster: Arc<Cluster>,
-    clock: Arc<ManualClock>,
+pub(super) struct Test {
+    pub om: Om<Arc<LocalLog>>,
+    pub cluster: Arc<Cluster>,
+    pub clock: Arc<ManualClock>,
 }
 
 impl Test {
     /// Creates a cluster with a random history of `steps` operations.
-    fn new(seed: u64, steps: u32) -> Self {
+    pub fn new(seed: u64, steps: u32) -> Self {
         let clock = Arc::new(ManualClock::at(1_000_000));
         let log = Arc::new(LocalLog::new(clock.clone(), Config::default().settings(), Arc::default()));
         let mut state = State::new(seed, log.clone(), clock.clone());
@@ -51,7 +51,7 @@ impl Test {
     }
 
     /// Starts an OM that has only the replicated rows.
-    fn start(log: Arc<LocalLog>, cluster: Arc<Cluster>, clock: Arc<ManualClock>) -> Self {
+    pub fn start(log: Arc<LocalLog>, cluster: Arc<Cluster>, clock: Arc<ManualClock>) -> Self {
         let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
         let om = Om::new(
             Shared::new(log, Config::default(), secret.cluster, env(&clock), cluster.clone()),
@@ -61,7 +61,7 @@ impl Test {
         Self { om, cluster, clock }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, State> {
         self.cluster.0.lock()
     }
 
@@ -74,31 +74,31 @@ impl Test {
         status
     }
 
-    async fn run(&self, request: om::StartFsck) -> FsckStatus {
+    pub async fn run(&self, request: om::StartFsck) -> FsckStatus {
         self.finish(self.om.fsck.start_fsck(request).await.unwrap().id).await
     }
 
-    async fn check(&self) -> FsckStatus {
+    pub async fn check(&self) -> FsckStatus {
         let status = self.run(om::StartFsck::default()).await;
         assert_eq!(status.phase(), FsckPhase::Done, "{}", status.error);
         status
     }
 
-    async fn repair(&self, status: &FsckStatus) -> FsckTotals {
+    pub async fn repair(&self, status: &FsckStatus) -> FsckTotals {
         self.om.fsck.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await.unwrap();
         let status = self.finish(status.id).await;
         assert_eq!(status.phase(), FsckPhase::Done, "{}", status.error);
         status.totals.unwrap()
     }
 
-    async fn assert_clean(&self) {
+    pub async fn assert_clean(&self) {
         let status = self.check().await;
         assert_eq!((status.containers, status.counters), (Vec::new(), Vec::new()));
         assert_eq!(invariants::check(&*self.om.shared.log.store()).unwrap(), Vec::<String>::new());
     }
 
     /// Returns a line for each affected key.
-    async fn keys(&self, blocks: Blocks) -> Vec<String> {
+    pub async fn keys(&self, blocks: Blocks) -> Vec<String> {
         let (mut lines, mut request) = (Vec::new(), om::ListAffectedKeys { blocks: Some(blocks), cursor: "".into() });
         loop {
             let page = self.om.fsck.list_affected_keys(request.clone()).await.unwrap();
@@ -115,7 +115,7 @@ impl Test {
         }
     }
 
-    fn lose(&self, (container, local): (u64, u32)) {
+    pub fn lose(&self, (container, local): (u64, u32)) {
         for (_, replica) in &mut self.state().containers.get_mut(&container).unwrap().members {
             replica.blocks.remove(&local);
         }
@@ -128,13 +128,13 @@ impl Test {
         block
     }
 
-    fn write(&self, fill: impl FnOnce(&mut Batch)) {
+    pub fn write(&self, fill: impl FnOnce(&mut Batch)) {
         let mut batch = Batch::new();
         fill(&mut batch);
         self.om.shared.log.store().write(&batch).unwrap();
     }
 
-    fn edit<M: Message + Default>(&self, table: Table, key: &[u8], change: impl FnOnce(&mut M)) {
+    pub fn edit<M: Message + Default>(&self, table: Table, key: &[u8], change: impl FnOnce(&mut M)) {
         let mut row = tables::get::<M>(&*self.om.shared.log.store(), table, key).unwrap().unwrap_or_default();
         change(&mut row);
         self.write(|batch| batch.put(table, key.to_vec(), encode(&row)));
@@ -152,7 +152,7 @@ impl Test {
     }
 }
 
-fn seeds() -> std::ops::Range<u64> {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     0..8 * std::env::var("OZONE_SEEDS").map_or(1, |factor| factor.parse().unwrap())
 }
 
@@ -167,7 +167,8 @@ async fn a_changing_cluster_has_no_findings() {
         }
         test.state().successes.iter().for_each(|(kind, count)| *successes.entry(kind.clone()).or_default() += count);
     }
-    let kinds = "CommitKey SyncFile CompleteUpload AbortUpload Rename DeletePath DeleteSnapshot Purged pack";
+    let kinds =
+        "CommitKey SyncFile CompleteUpload AbortUpload Rename DeletePath DeleteSnapshot Purged pack copy restore";
     for kind in kinds.split(' ') {
         assert!(successes.get(kind).is_some_and(|count| *count >= 10), "too few of {kind}: {successes:?}");
     }
@@ -314,7 +315,7 @@ async fn a_correction_follows_its_directory_and_applies_once() {
     test.repair(&status).await;
     let again = test.om.fsck.repair_fsck(om::RepairFsck { id: status.id, orphans: true, counters: true }).await;
     assert_eq!(again.unwrap_err().code, ErrorCode::PreconditionFailed);
-    let repeated = Command::Fsck(FsckCommand::CorrectUsage { repairs: 0, corrections });
+    let repeated = Command::Fsck(FsckCommand::Correct { repairs: 0, differences: Differences::Usage(corrections) });
     assert_eq!(test.om.shared.log.propose_internal(repeated).await.unwrap_err().code, ErrorCode::PreconditionFailed);
     test.assert_clean().await;
     test.edit_usage(&["g"], |row| assert_eq!(row.bytes, 3 * BLOCK_LENGTH));

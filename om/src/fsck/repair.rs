@@ -1,22 +1,26 @@
 //! Repairs the findings of a check.
 
 use ozone_common::Error;
-use ozone_common::id::ContainerId;
+use ozone_common::id::{BlockId, ContainerId};
 use ozone_proto::convert::container_id;
 use ozone_proto::om::v1::FsckTotals;
 
 use super::Job;
-use super::findings::Findings;
+use super::findings::{Findings, next_miscounted};
 use crate::core::command::Command;
 use crate::core::fsck::local_set::LocalSet;
+use crate::core::fsck::owners;
 use crate::core::fsck::references::Selection;
-use crate::core::fsck::repair::FsckCommand;
+use crate::core::fsck::repair::{Differences, FsckCommand};
 use crate::core::fsck::tallies::Tally;
 use crate::log::Log;
 use crate::tables::deleted::{self, BlockSpan};
+use crate::tables::fsck;
 
 /// LIMIT: orphans that one command frees.
 const ORPHANS_PER_COMMAND: usize = 50_000;
+/// LIMIT: recounts of the same owners in one repair. A correction can be outdated if a count was too low meanwhile.
+const RECOUNTS_MAX: u32 = 10;
 
 impl<L: Log> Job<'_, L> {
     /// Repairs the requested kinds of findings. After a failure, a new check finds what is left.
@@ -67,8 +71,15 @@ impl<L: Log> Job<'_, L> {
         for (repairs, corrections) in (findings.repairs..)
             .zip(corrections.chunks(self.service.shared.config.internal_limits.fsck_command_corrections))
         {
-            self.propose(FsckCommand::CorrectUsage { repairs, corrections: corrections.to_vec() }).await?;
+            self.propose(FsckCommand::Correct { repairs, differences: Differences::Usage(corrections.to_vec()) })
+                .await?;
         }
+        let mut blocks = next_miscounted(&findings.containers, &[], self.limits.memory);
+        while !blocks.is_empty() {
+            self.correct_owners(&blocks).await?;
+            blocks = next_miscounted(&findings.containers, &blocks, self.limits.memory);
+        }
+        self.correct_copied_bytes().await?;
         let mut tallies = findings.tallies.clone();
         // A volume's usage follows that of its buckets, so it is wrong now if it was right before.
         if !corrections.is_empty() && !tallies.contains(&Tally::VolumeBytes) {
@@ -87,10 +98,46 @@ impl<L: Log> Job<'_, L> {
                 wrong = left;
             }
         }
-        if !findings.usage.is_truncated() {
+        if !findings.usage.is_truncated() && !findings.has_dropped_miscounts {
             self.count(|totals| totals.repaired_counters = totals.drifted_counters);
         }
         Ok(())
+    }
+
+    /// Corrects the counts of the blocks' owners until a recount confirms them.
+    async fn correct_owners(&self, blocks: &[BlockId]) -> Result<(), Error> {
+        let per_command = self.service.shared.config.internal_limits.fsck_command_corrections;
+        let mut blocks = blocks.to_vec();
+        for _ in 0..RECOUNTS_MAX {
+            let (first, wrong) =
+                self.scan(move |view| Ok((fsck::repairs(view)?, owners::recount(view, &blocks)?))).await?;
+            if wrong.is_empty() {
+                return Ok(());
+            }
+            for (repairs, wrong) in (first..).zip(wrong.chunks(per_command)) {
+                self.propose(FsckCommand::Correct { repairs, differences: Differences::Owners(wrong.to_vec()) })
+                    .await?;
+            }
+            tracing::info!(blocks = wrong.len(), "fsck corrected the counts of blocks' owners");
+            blocks = wrong.into_iter().map(|miscount| miscount.block).collect();
+        }
+        Err(Error::internal(format!(
+            "the owners of blocks are miscounted after {RECOUNTS_MAX} corrections; check again"
+        )))
+    }
+
+    async fn correct_copied_bytes(&self) -> Result<(), Error> {
+        for _ in 0..RECOUNTS_MAX {
+            let (repairs, count) =
+                self.scan(|view| Ok((fsck::repairs(view)?, owners::recount_copied_bytes(view)?))).await?;
+            if !count.is_wrong() {
+                return Ok(());
+            }
+            self.propose(FsckCommand::Correct { repairs, differences: Differences::CopiedBytes(count) }).await?;
+        }
+        Err(Error::internal(format!(
+            "the bytes that copies save are wrong after {RECOUNTS_MAX} corrections; check again"
+        )))
     }
 
     async fn propose(&self, command: FsckCommand) -> Result<(), Error> {

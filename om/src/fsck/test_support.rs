@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::{Clock, ManualClock, Rng, SeededRng};
-use ozone_common::id::{ClientId, ContainerId, GrantId};
+use ozone_common::id::{BucketId, ClientId, ContainerId, GrantId};
 use ozone_common::name::{BucketName, KeyName, VolumeName};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode};
@@ -23,8 +23,13 @@ use prost::Message;
 use super::Datanodes;
 use crate::background::key_purge;
 use crate::blocks::scm_client::Scm;
+use crate::config::Config;
 use crate::core::command::Intent;
 use crate::core::command::*;
+use crate::core::restore::plan;
+use crate::core::restore::request::Request;
+use crate::core::test_support::whole_key;
+use crate::core::{NamespaceView, find_bucket};
 use crate::log::{Call, GroupState, Log};
 use crate::service::test_support::{LocalLog, node};
 use crate::tables::grant::GrantRange;
@@ -249,13 +254,49 @@ impl State {
     pub fn put(&mut self, address: Address, key: KeyName, append: bool) -> (u64, u32) {
         let (blocks, grants) = self.write_granted(&address);
         let id = blocks[0].id;
+        self.commit(address, key, (BLOCK_LENGTH, Data::Blocks { blocks, grants, shared: None }), append);
+        (id >> 24, id as u32 & 0xff_ffff)
+    }
+
+    /// Writes a key that shares all blocks of `source`.
+    pub fn copy(&mut self, source: (Address, KeyName), address: Address, key: KeyName) -> Option<Op> {
+        let (length, shared) = whole_key(&*self.log.store(), source.0, source.1)?;
+        let data = Data::Blocks { blocks: Vec::new(), grants: Vec::new(), shared: Some(shared) };
+        let committed = self.commit(address, key, (length, data), false)?;
+        *self.successes.entry("copy".into()).or_default() += 1;
+        Some(committed)
+    }
+
+    /// Restores a whole bucket from a snapshot.
+    pub fn restore(&mut self, address: Address, snapshot: &str) -> Option<()> {
+        let store = self.log.store();
+        let (view, settings) = (NamespaceView::uncached(&*store), Config::default().settings());
+        let paths = vec![om::RestorePath::default()];
+        let wire = om::StartRestore { snapshot: snapshot.into(), paths, ..Default::default() };
+        let request =
+            Request::new(address.clone(), None, wire).unwrap().choose_snapshot(&view, self.clock.now_ms()).ok()?;
+        let start = plan::start(&view, &settings, (&admin(), None), request).ok()?;
+        let Op::Restore(status) = self.run(Command::Restore(start))? else { panic!("no status") };
+        let bucket = BucketId(find_bucket(&view, &address).unwrap().id);
+        loop {
+            let view = NamespaceView::uncached(&*store);
+            let steps = plan::next_steps(&view, &settings, (bucket, status.id), None).unwrap();
+            if steps.is_empty() {
+                *self.successes.entry("restore".into()).or_default() += 1;
+                return Some(());
+            }
+            steps.into_iter().for_each(|step| drop(self.run(Command::Restore(step)).unwrap()));
+        }
+    }
+
+    fn commit(&mut self, address: Address, key: KeyName, (length, data): (u64, Data), append: bool) -> Option<Op> {
         self.run(Command::CommitKey(CommitKey {
             holder: WRITER,
             address,
             bucket: None,
             key,
-            length: BLOCK_LENGTH,
-            data: Data::Blocks { blocks, grants, shared: None },
+            length,
+            data,
             intent: if append {
                 Intent::Append { checksum: None }
             } else {
@@ -263,34 +304,50 @@ impl State {
             },
             conditions: Conditions::default(),
             members: 1,
-        }));
-        (id >> 24, id as u32 & 0xff_ffff)
+        }))
     }
 
     /// Starts an upload with one part, and returns the container and the local ID of its block.
     pub fn upload(&mut self, address: Address, key: KeyName) -> Option<(u64, u32)> {
+        let (blocks, grants) = self.write_granted(&address);
+        let id = blocks[0].id;
+        self.upload_part(address, key, (BLOCK_LENGTH, None), (blocks, grants))?;
+        Some((id >> 24, id as u32 & 0xff_ffff))
+    }
+
+    /// Starts an upload with one part, which shares all blocks of `source`.
+    pub fn upload_copy(&mut self, source: (Address, KeyName), address: Address, key: KeyName) -> Option<Op> {
+        let (length, shared) = whole_key(&*self.log.store(), source.0, source.1)?;
+        self.upload_part(address, key, (length, Some(shared)), Default::default())
+    }
+
+    fn upload_part(
+        &mut self,
+        address: Address,
+        key: KeyName,
+        (length, shared): (u64, Option<Box<SharedBlocks>>),
+        (blocks, grants): (Vec<Block>, Vec<GrantId>),
+    ) -> Option<Op> {
         let (owner, metadata) = ("root".to_owned(), ObjectMetadata::default());
         let initiate = InitiateUpload { address: address.clone(), key: key.clone(), owner, metadata, random: 7 };
         let Op::UploadInitiated(initiated) = self.run(Command::InitiateUpload(initiate))? else { panic!("no upload") };
-        let (upload, (blocks, grants)) = (UploadId::parse(&initiated.upload).unwrap(), self.write_granted(&address));
-        let id = blocks[0].id;
+        let upload = UploadId::parse(&initiated.upload).unwrap();
         self.uploads.push((address.clone(), key.clone(), upload));
         self.run(Command::CommitPart(CommitPart {
-            shared: None,
+            shared,
             holder: WRITER,
             address,
             key,
             upload,
             part: 1,
-            length: BLOCK_LENGTH,
+            length,
             md5: vec![7; 16].into(),
             checksum: None,
             salt: Bytes::new(),
             overhead: 0,
             blocks,
             grants,
-        }))?;
-        Some((id >> 24, id as u32 & 0xff_ffff))
+        }))
     }
 
     /// Completes or aborts the latest upload.
@@ -345,6 +402,7 @@ impl State {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         }))
@@ -356,7 +414,7 @@ impl State {
         let paths = ["a", "d/a", "d/b", "d/e/a", "g/a", "d", "g", "d/e", "g/d"].map(name);
         let (file, any, other) = (self.pick(&paths[..5]).unwrap(), self.pick(&paths).unwrap(), self.pick(&paths));
         let (caller, snapshot) = (admin(), self.pick(&["s1", "s2", "d/s3"]).unwrap().to_owned());
-        let command = match self.rng.below(23) {
+        let command = match self.rng.below(30) {
             0..=3 => {
                 let append = self.rng.below(4) == 0;
                 self.put(address, file, append);
@@ -386,6 +444,15 @@ impl State {
             19 => return self.apply_deletes(false),
             20 => return self.move_replicas(),
             21 => Command::UpdateDirectory(allow_snapshots(address)),
+            22..=26 => {
+                let bucket = self::address(self.pick(&BUCKETS[2..]).unwrap().0);
+                let source = (self.pick(&[address.clone(), bucket]).unwrap(), self.pick(&paths[..5]).unwrap());
+                return drop(match self.rng.below(4) {
+                    0 => self.upload_copy(source, address, file),
+                    _ => self.copy(source, address, file),
+                });
+            }
+            27 | 28 => return self.restore(address, &snapshot).unwrap_or_default(),
             _ => return self.pack(),
         };
         self.run(command);

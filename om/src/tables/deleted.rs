@@ -150,6 +150,26 @@ pub fn merge(spans: &mut Vec<BlockSpan>) {
     *spans = merged;
 }
 
+/// Returns `spans` without `blocks`, which are sorted, and the spans of those blocks that it has taken out.
+pub fn split_off(spans: &[BlockSpan], blocks: &[u64]) -> (Vec<BlockSpan>, Vec<BlockSpan>) {
+    let span_of =
+        |first: u64, end: u64| (first < end).then(|| BlockSpan { first, extra_count: (end - first - 1) as u32 });
+    let mut kept = Vec::new();
+    let mut taken = Vec::new();
+    for span in spans {
+        let mut next = span.first;
+        let end = span.first + span.count();
+        let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
+        for &block in within.take_while(|block| **block < end) {
+            kept.extend(span_of(next, block));
+            taken.push(BlockSpan { first: block, extra_count: 0 });
+            next = block + 1;
+        }
+        kept.extend(span_of(next, end));
+    }
+    (kept, taken)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

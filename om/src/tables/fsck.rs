@@ -9,7 +9,7 @@ use super::{encode, meta};
 
 /// The row key of the [`ProgressRow`].
 pub const PROGRESS: &[u8] = b"fsck";
-/// The row key of the number of commands that have corrected usage counters, a big-endian `u64`.
+/// The row key of the number of commands that have added differences to counters, a big-endian `u64`.
 const REPAIRS: &[u8] = b"fsck_repairs";
 /// The row key of the number of blocks that the checks have found lost, a big-endian `u64`.
 const LOST: &[u8] = b"fsck_lost";
@@ -63,12 +63,12 @@ pub fn put_progress(batch: &mut Batch, row: Option<&ProgressRow>) {
     }
 }
 
-/// Reads the number of commands that have corrected usage counters.
+/// Reads the number of commands that have added differences to counters.
 pub fn repairs(view: &dyn Read) -> Result<u64> {
     meta::get_count(view, REPAIRS)
 }
 
-/// Stores the number of commands that have corrected usage counters.
+/// Stores the number of commands that have added differences to counters.
 pub fn put_repairs(batch: &mut Batch, count: u64) {
     batch.put(meta::TABLE, REPAIRS, count.to_be_bytes().to_vec());
 }

@@ -5,7 +5,6 @@
 //! lineage once.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::{Batch, Read, Result};
@@ -63,15 +62,23 @@ impl Owners {
 
     /// Adds a lineage to a block that takes `block_bytes` after replication.
     pub(super) fn add_copy(&mut self, view: &dyn Read, block: u64, block_bytes: u64) -> Result<()> {
-        let row = match self.copied.entry(block) {
-            Entry::Occupied(row) => row.into_mut(),
-            Entry::Vacant(slot) => slot.insert(copied::get(view, block)?),
-        };
-        if row.copies == 0 {
-            row.block_bytes = block_bytes;
-        }
-        row.copies += 1;
-        self.copied_bytes += row.block_bytes.cast_signed();
+        self.change_copies(view, block, block_bytes, |copies| copies + 1)
+    }
+
+    /// Changes the number of a block's copies. `block_bytes` applies if the block had none.
+    pub fn change_copies(
+        &mut self,
+        view: &dyn Read,
+        block: u64,
+        block_bytes: u64,
+        change: impl FnOnce(u64) -> u64,
+    ) -> Result<()> {
+        let old = self.copied.get(&block).copied().map_or_else(|| copied::get(view, block), Ok)?;
+        let block_bytes = if old.copies == 0 { block_bytes } else { old.block_bytes };
+        let new = CopiedRow { copies: change(old.copies), block_bytes };
+        let difference = new.saved_bytes().wrapping_sub(old.saved_bytes()).cast_signed();
+        self.copied_bytes = self.copied_bytes.saturating_add(difference);
+        self.copied.insert(block, new);
         Ok(())
     }
 

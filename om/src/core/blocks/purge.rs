@@ -10,7 +10,7 @@ use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::{CoreError, Hint};
-use crate::tables::deleted::{self, BlockSpan, DeletedPartsRow, DeletedRow};
+use crate::tables::deleted::{self, DeletedPartsRow, DeletedRow};
 use crate::tables::key::replication_of;
 use crate::tables::part::{self, PartRow};
 use crate::tables::pinned::PinnedRow;
@@ -35,19 +35,7 @@ pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) ->
     for entry in view.scan(deleted::TABLE, Bound::Included(&from[..]), Bound::Included(&through[..]), forward)? {
         let (key, value) = entry?;
         let row: DeletedRow = decode(deleted::TABLE, value)?;
-        let mut kept = Vec::new();
-        let mut deferred = Vec::new();
-        for span in row.ranges {
-            let mut next = span.first;
-            let end = span.first + span.count();
-            let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
-            for &block in within.take_while(|block| **block < end) {
-                kept.extend(span_of(next, block));
-                deferred.push(BlockSpan { first: block, extra_count: 0 });
-                next = block + 1;
-            }
-            kept.extend(span_of(next, end));
-        }
+        let (kept, deferred) = deleted::split_off(&row.ranges, blocks);
         if deferred.is_empty() {
             continue;
         }
@@ -58,11 +46,6 @@ pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) ->
         }
     }
     Ok(empty_response())
-}
-
-/// Returns the span of the blocks `first..end`, unless it is empty.
-fn span_of(first: u64, end: u64) -> Option<BlockSpan> {
-    (first < end).then(|| BlockSpan { first, extra_count: (end - first - 1) as u32 })
 }
 
 /// Moves the blocks of at most `limit` parts of the first queued upload to `deleted`. Removes the upload from the queue

@@ -5,11 +5,14 @@
 
 pub(crate) mod keys;
 pub(crate) mod local_set;
+pub(crate) mod owners;
 pub(crate) mod references;
 pub(crate) mod repair;
 pub(crate) mod replicas;
+mod screen;
 pub(crate) mod tallies;
 pub(crate) mod usage;
+mod walk;
 
 use std::ops::Bound;
 

@@ -1,115 +1,15 @@
-//! Collects every reference to a block. A block that this scan misses would be freed as an orphan.
+//! Collects the references to the blocks of as many containers as fit into memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ozone_common::id::{BlockId, BucketId, LOCAL_BITS};
+use ozone_common::id::BlockId;
 use ozone_kvstore::{Read, Result, Table};
 
 use super::local_set::LocalSet;
-use super::rows;
-use crate::core::snapshots::holder;
-use crate::tables::deleted::{BlockSpan, DeletedRow};
-use crate::tables::grant::GrantRow;
-use crate::tables::key::{KeyRow, Slice};
-use crate::tables::part::PartRow;
-use crate::tables::past::PastRow;
-use crate::tables::pinned::{self, PinnedRow};
-use crate::tables::version::VersionRow;
-use crate::tables::{
-    TABLES, acl, bucket, corrupt, delegation, deleted, event, grant, identity, inode, key, ldap_entry, lifecycle, meta,
-    open, part, past, period, ranger, schedule, secret, setting, shared, site, snapshot, snapshot_restore, split_u64,
-    upload, usage, value, version, volume, work,
-};
-
-/// How the rows of a table refer to blocks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Content {
-    Keys,
-    Versions,
-    Past,
-    Parts,
-    Grants,
-    Deleted,
-    Pinned,
-    /// The rows contain no block IDs. They may name rows of the other tables, which then stay until they are freed.
-    NoBlocks,
-}
-
-/// The content of every table. The length makes a new table a compile error until it is listed here.
-const CONTENTS: [(Table, Content); TABLES.len()] = [
-    (key::TABLE, Content::Keys),
-    (version::TABLE, Content::Versions),
-    (past::TABLE, Content::Past),
-    (part::TABLE, Content::Parts),
-    (grant::TABLE, Content::Grants),
-    (deleted::TABLE, Content::Deleted),
-    (pinned::TABLE, Content::Pinned),
-    // An open file's synced blocks are in `key`, and its other blocks in a grant.
-    (open::TABLE, Content::NoBlocks),
-    (open::HOLDERS, Content::NoBlocks),
-    (work::TABLE, Content::NoBlocks),
-    (work::QUEUE, Content::NoBlocks),
-    (work::STATES, Content::NoBlocks),
-    (site::TABLE, Content::NoBlocks),
-    (site::REMOTES, Content::NoBlocks),
-    // The blocks of these are in `part`, `key` or `past`.
-    (upload::TABLE, Content::NoBlocks),
-    (deleted::PARTS, Content::NoBlocks),
-    (deleted::DIRECTORIES, Content::NoBlocks),
-    (snapshot::DELETED, Content::NoBlocks),
-    (snapshot::TABLE, Content::NoBlocks),
-    (snapshot::DIRECTORY_SNAPSHOTS, Content::NoBlocks),
-    (snapshot::SNAPSHOTTABLE, Content::NoBlocks),
-    (snapshot::NAMES, Content::NoBlocks),
-    (snapshot::CHANGES, Content::NoBlocks),
-    (snapshot::SCOPES, Content::NoBlocks),
-    (version::FOREIGN, Content::NoBlocks),
-    (snapshot::RESTORED, Content::NoBlocks),
-    (snapshot::HELD, Content::NoBlocks),
-    (snapshot::MOVES, Content::NoBlocks),
-    (snapshot::RETAINED, Content::NoBlocks),
-    (ranger::TABLE, Content::NoBlocks),
-    (ranger::CHUNKS, Content::NoBlocks),
-    (ranger::BINDINGS, Content::NoBlocks),
-    (schedule::TABLE, Content::NoBlocks),
-    (snapshot_restore::TABLE, Content::NoBlocks),
-    (snapshot_restore::PROGRESS, Content::NoBlocks),
-    (snapshot_restore::SKIPPED, Content::NoBlocks),
-    // The owners of a shared block are rows of the first four tables.
-    (shared::TABLE, Content::NoBlocks),
-    (crate::tables::copied::TABLE, Content::NoBlocks),
-    (part::RUNS, Content::NoBlocks),
-    (past::DIRECTORIES, Content::NoBlocks),
-    (inode::TABLE, Content::NoBlocks),
-    // An expiry entry names a row of `key`, `version` or `upload`.
-    (lifecycle::TABLE, Content::NoBlocks),
-    // All blocks of a live grant count, whether they are used or not.
-    (grant::USED, Content::NoBlocks),
-    // A hold in `meta` keeps rows in `deleted` or `pinned`.
-    (crate::tables::cluster_pair::TABLE, Content::NoBlocks),
-    (meta::TABLE, Content::NoBlocks),
-    (value::TABLE, Content::NoBlocks),
-    (volume::TABLE, Content::NoBlocks),
-    (volume::USAGE, Content::NoBlocks),
-    (bucket::TABLE, Content::NoBlocks),
-    (bucket::NAMES, Content::NoBlocks),
-    (acl::TABLE, Content::NoBlocks),
-    (setting::TABLE, Content::NoBlocks),
-    (setting::AUTHORS, Content::NoBlocks),
-    (event::TABLE, Content::NoBlocks),
-    (event::QUEUES, Content::NoBlocks),
-    (event::DELIVERIES, Content::NoBlocks),
-    (secret::TABLE, Content::NoBlocks),
-    (secret::REVOKED, Content::NoBlocks),
-    (delegation::TABLE, Content::NoBlocks),
-    (delegation::EXPIRIES, Content::NoBlocks),
-    (identity::TABLE, Content::NoBlocks),
-    (identity::POLICIES, Content::NoBlocks),
-    (ldap_entry::TABLE, Content::NoBlocks),
-    (period::TABLE, Content::NoBlocks),
-    (period::ENDS, Content::NoBlocks),
-    (usage::TABLE, Content::NoBlocks),
-];
+use super::screen::Screen;
+use super::walk::{Bucket, Reference, block_id, walk};
+use crate::tables::key::Slice;
+use crate::tables::shared::Lineage;
 
 /// The memory that a container's entry in a map takes besides its bitmaps, in bytes.
 pub(crate) const ENTRY_BYTES: usize = 256;
@@ -146,6 +46,7 @@ pub(crate) struct Referenced {
     /// The blocks that need not exist but must not be freed: those of grants, of the delete queue, of pins, and of rows
     /// that no snapshot shows any more.
     pub reserved: LocalSet,
+    pub screen: Screen,
 }
 
 impl Referenced {
@@ -156,7 +57,7 @@ impl Referenced {
     }
 
     fn size(&self) -> usize {
-        self.needed.size() + self.reserved.size()
+        self.needed.size() + self.reserved.size() + self.screen.size()
     }
 }
 
@@ -178,15 +79,14 @@ impl References {
     /// Fails if any row that may refer to a block is unreadable.
     pub fn collect(view: &dyn Read, selection: &Selection, memory: usize) -> Result<Self> {
         let references = Self { containers: BTreeMap::new(), end: u64::MAX, keys: 0 };
-        let mut collector = Collector { references, selection, size: 0, memory };
-        for (table, content) in CONTENTS {
-            collector.scan(view, table, content)?;
-        }
+        let mut collector = Collector { view, references, selection, size: 0, memory };
+        walk(view, |table, reference| collector.add(table, reference))?;
         Ok(collector.references)
     }
 }
 
 struct Collector<'a> {
+    view: &'a dyn Read,
     references: References,
     selection: &'a Selection,
     size: usize,
@@ -194,58 +94,67 @@ struct Collector<'a> {
 }
 
 impl Collector<'_> {
-    fn scan(&mut self, view: &dyn Read, table: Table, content: Content) -> Result<()> {
-        match content {
-            Content::Keys => rows::<KeyRow>(view, table, &[])?.try_for_each(|row| self.add_key(table, &row?.1, true)),
-            Content::Versions => {
-                rows::<VersionRow>(view, table, &[])?.try_for_each(|row| self.add_key(table, &row?.1.into_row(), true))
-            }
-            Content::Past => rows::<PastRow>(view, table, &[])?.try_for_each(|row| {
-                let (row_key, past) = row?;
-                let Some(row) = &past.row else { return Ok(()) };
-                // The data of a row that no snapshot shows may have been freed together with a newer row.
-                let bucket = BucketId(split_u64(table, &row_key)?.0);
-                let name = past::split(&row_key)?.0;
-                let lifetime = row.since()..past.removed;
-                let is_shown =
-                    !row.content.slices.is_empty() && holder::find(view, bucket, (&name, row), lifetime)?.is_some();
-                self.add_key(table, row, is_shown)
+    fn add(&mut self, table: Table, reference: Reference<'_>) -> Result<()> {
+        match reference {
+            Reference::Restores(bucket, lineage, count) => self.change(table, lineage.block, |entry, block| {
+                entry.screen.add_restores(block, (bucket, lineage), count);
+                Ok(())
             }),
-            Content::Parts => {
-                rows::<PartRow>(view, table, &[])?.try_for_each(|row| self.add_slices(table, &row?.1.slices, true))
+            Reference::Copies(block, row) => self.change(table, block, |entry, block| {
+                entry.screen.add_copies(block, row.copies);
+                Ok(())
+            }),
+            Reference::Part(bucket, _, row) => self.add_slices(table, bucket, (&row.slices, true), row.slices.len()),
+            Reference::Key { bucket, row, is_needed, owned } => {
+                self.references.keys += 1;
+                let owned_count = owned.map_or(0, |owned| owned.content.slices.len());
+                self.add_slices(table, bucket, (&row.content.slices, is_needed), owned_count)
             }
-            Content::Grants => rows::<GrantRow>(view, table, &[])?.try_for_each(|row| {
-                row?.1.ranges.iter().try_for_each(|range| {
-                    let first = range.container_id()?.get() << LOCAL_BITS | u64::from(range.first_local);
-                    self.add(table, first, range.count, false)
+            Reference::Granted(first, count) => self.change(table, first, |entry, first| {
+                entry.reserved.insert(first.local(), count);
+                Ok(())
+            }),
+            Reference::Freed(_, spans) => spans.iter().try_for_each(|span| {
+                self.change(table, span.first, |entry, first| {
+                    let count = span.extra_count.saturating_add(1);
+                    entry.reserved.insert(first.local(), count);
+                    entry.screen.add_freed(first.local(), count);
+                    Ok(())
                 })
             }),
-            Content::Deleted => {
-                rows::<DeletedRow>(view, table, &[])?.try_for_each(|row| self.add_spans(table, &row?.1.ranges))
-            }
-            Content::Pinned => {
-                rows::<PinnedRow>(view, table, &[])?.try_for_each(|row| self.add_spans(table, &row?.1.ranges))
-            }
-            Content::NoBlocks => Ok(()),
         }
     }
 
-    fn add_key(&mut self, table: Table, row: &KeyRow, is_needed: bool) -> Result<()> {
-        self.references.keys += 1;
-        self.add_slices(table, &row.content.slices, is_needed)
+    /// Adds the slices of a row, which owns the last `owned_count` of them.
+    fn add_slices(
+        &mut self,
+        table: Table,
+        bucket: Bucket,
+        (slices, is_needed): (&[Slice], bool),
+        owned_count: usize,
+    ) -> Result<()> {
+        let view = self.view;
+        slices.iter().rev().enumerate().try_for_each(|(index, slice)| {
+            self.change(table, slice.block, |entry, block| {
+                let set = if is_needed { &mut entry.needed } else { &mut entry.reserved };
+                set.insert(block.local(), 1);
+                if index < owned_count {
+                    entry.screen.add_owner(view, block, (bucket, Lineage::of(bucket.id, slice)))?;
+                }
+                Ok(())
+            })
+        })
     }
 
-    fn add_spans(&mut self, table: Table, spans: &[BlockSpan]) -> Result<()> {
-        spans.iter().try_for_each(|span| self.add(table, span.first, span.extra_count.saturating_add(1), false))
-    }
-
-    fn add_slices(&mut self, table: Table, slices: &[Slice], is_needed: bool) -> Result<()> {
-        slices.iter().try_for_each(|slice| self.add(table, slice.block, 1, is_needed))
-    }
-
-    fn add(&mut self, table: Table, first: u64, count: u32, is_needed: bool) -> Result<()> {
-        let first = BlockId::new(first).ok_or_else(|| corrupt(table, format_args!("invalid block ID {first:#x}")))?;
-        let container = first.container().get();
+    /// Changes the entry of a block's container, if that is selected and fits into memory.
+    fn change(
+        &mut self,
+        table: Table,
+        block: u64,
+        change: impl FnOnce(&mut Referenced, BlockId) -> Result<()>,
+    ) -> Result<()> {
+        let block = block_id(table, block)?;
+        let container = block.container().get();
         let References { containers, end, .. } = &mut self.references;
         if container >= *end || container < self.selection.from && !self.selection.listed.contains(&container) {
             return Ok(());
@@ -253,8 +162,7 @@ impl Collector<'_> {
         let count_before = containers.len();
         let entry = containers.entry(container).or_default();
         let size_before = entry.size();
-        let set = if is_needed { &mut entry.needed } else { &mut entry.reserved };
-        set.insert(first.local(), count);
+        change(entry, block)?;
         self.size += entry.size() - size_before;
         self.size += ENTRY_BYTES * (containers.len() - count_before);
         while self.size > self.memory
@@ -265,16 +173,5 @@ impl Collector<'_> {
             *end = last;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_table_has_its_content_listed() {
-        let listed: BTreeSet<Table> = CONTENTS.iter().map(|(table, _)| *table).collect();
-        assert_eq!(listed, TABLES.iter().map(|(table, _)| *table).collect());
     }
 }

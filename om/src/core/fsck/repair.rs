@@ -4,6 +4,7 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::om_response::Op;
 
+use super::owners::{self, Count, Miscount};
 use super::tallies::Tally;
 use super::usage::{Correction, corrected};
 use crate::core::CoreError;
@@ -22,16 +23,27 @@ pub enum FsckCommand {
     SaveProgress(Option<ProgressRow>),
     /// Queues blocks that no row refers to for deletion.
     FreeOrphans(Vec<BlockSpan>),
-    /// Adds differences to usage counters.
-    CorrectUsage {
+    /// Adds differences to counters.
+    Correct {
         /// The number of such commands that preceded the scan which found the differences, plus those of this repair.
         /// It keeps a difference from being added twice.
         repairs: u64,
         /// The differences.
-        corrections: Vec<Correction>,
+        differences: Differences,
     },
     /// Recounts all counters of one kind.
     Recount(Tally),
+}
+
+/// The errors that a scan has found in counters of one kind.
+#[derive(Clone, Debug)]
+pub enum Differences {
+    /// The usage of buckets and directories.
+    Usage(Vec<Correction>),
+    /// The counts of the owners of blocks, in the order of the blocks.
+    Owners(Vec<Miscount>),
+    /// The bytes that copies save.
+    CopiedBytes(Count),
 }
 
 pub(crate) fn run(tx: &mut Tx<'_>, command: FsckCommand) -> Result<Op, CoreError> {
@@ -43,7 +55,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, command: FsckCommand) -> Result<Op, CoreError
             // A backup may still have the rows that the OM has lost.
             tx.free_spans(spans, UNKNOWN_BIRTH);
         }
-        FsckCommand::CorrectUsage { repairs, corrections } => correct_usage(tx, repairs, &corrections)?,
+        FsckCommand::Correct { repairs, differences } => correct(tx, repairs, &differences)?,
         FsckCommand::Recount(tally) => tally.repair(tx)?,
     }
     Ok(empty_response())
@@ -59,13 +71,21 @@ pub(crate) fn require_no_restore_hold(view: &dyn Read) -> Result<(), CoreError> 
     Ok(())
 }
 
-fn correct_usage(tx: &mut Tx<'_>, repairs: u64, corrections: &[Correction]) -> Result<(), CoreError> {
+fn correct(tx: &mut Tx<'_>, repairs: u64, differences: &Differences) -> Result<(), CoreError> {
     if fsck::repairs(tx.view)? != repairs {
         let text = "cannot correct the counters: another repair has changed them since the check; check again";
         return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
     }
     fsck::put_repairs(&mut tx.batch, repairs + 1);
     tx.enforces_quotas = false;
+    match differences {
+        Differences::Usage(corrections) => correct_usage(tx, corrections),
+        Differences::Owners(miscounts) => owners::correct(tx, miscounts),
+        Differences::CopiedBytes(count) => Ok(owners::correct_copied_bytes(tx, *count)?),
+    }
+}
+
+fn correct_usage(tx: &mut Tx<'_>, corrections: &[Correction]) -> Result<(), CoreError> {
     for correction in corrections {
         if bucket::by_id(tx.view, correction.bucket)?.is_none() {
             continue;

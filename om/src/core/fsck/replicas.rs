@@ -59,6 +59,13 @@ impl Damage {
         self.sets().iter().all(|set| set.is_empty())
     }
 
+    /// Makes blocks lost, whatever their state was.
+    pub fn lose(&mut self, blocks: &LocalSet) {
+        self.lost.add(blocks);
+        self.unavailable.subtract(blocks);
+        self.suspect.subtract(blocks);
+    }
+
     /// Removes the blocks that `needed` lacks.
     pub fn intersect(&mut self, needed: &LocalSet) {
         [&mut self.lost, &mut self.unavailable, &mut self.suspect].into_iter().for_each(|set| set.intersect(needed));
