@@ -400,6 +400,7 @@ BUCKETS: Sections = {
             stat("Keys", "max(ozone_om_keys)"),
             stat("Size of the keys", "max(ozone_om_key_bytes)", "bytes"),
             stat("Size after replication", "max(ozone_om_used_bytes)", "bytes"),
+            stat("Saved by sharing", "max(ozone_om_saved_bytes)", "bytes"),
         ],
     ],
     "Largest buckets": [

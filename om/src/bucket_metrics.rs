@@ -119,6 +119,8 @@ fn report(view: &dyn Read, scraper: Scraper) -> Result<(), CoreError> {
     gauge!("ozone_om_keys").set(keys);
     gauge!("ozone_om_key_bytes").set(bytes);
     gauge!("ozone_om_used_bytes").set(samples.iter().map(|sample| sample.used_bytes as f64).sum::<f64>());
+    space::subtract_copies(view, &mut split)?;
+    gauge!("ozone_om_saved_bytes").set(split.saved as f64);
     for (kind, bytes) in space::by_kind(&split) {
         gauge!("ozone_om_space_bytes", "kind" => kind).set(bytes as f64);
     }

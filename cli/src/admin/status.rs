@@ -107,6 +107,9 @@ fn describe(status: &Status) -> String {
     let unknown = || "unknown".to_owned();
     rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
     rows.extend(status.space.as_ref().and_then(describe_space).map(|text| ("Used for", text)));
+    if let Some(space) = status.space.filter(|space| space.saved > 0) {
+        rows.push(("Saved", format!("{} by copies and restores that share blocks", render::bytes(space.saved))));
+    }
     let containers = status.containers.as_ref().map(|all| {
         let others = [
             (all.under_replicated, "under-replicated"),

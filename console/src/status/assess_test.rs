@@ -502,7 +502,7 @@ fn forecast_needs_a_day_of_growth() {
 #[test]
 fn used_space_is_split_without_a_gap() {
     let mut evidence = healthy();
-    let counted = Space { saved: 0, live: 60, versions: 30, snapshots: 20, uploads: 10, deleting: 5, pins: Vec::new() };
+    let counted = Space { saved: 9, live: 60, versions: 30, snapshots: 20, uploads: 10, deleting: 5, pins: Vec::new() };
     evidence.space = Ok(counted);
     scm(&mut evidence).nodes.iter_mut().for_each(|node| node.volumes[0].dead_bytes = 2);
     switch_off(&mut evidence, "DECOMMISSIONED");
@@ -510,7 +510,16 @@ fn used_space_is_split_without_a_gap() {
         pin(&mut evidence, shares);
         assess(&evidence).space.unwrap()
     };
-    let plain = SpaceStatus { live: 60, versions: 30, snapshots: 20, pins: 0, uploads: 10, reclaimable: 13, other: 67 };
+    let plain = SpaceStatus {
+        live: 60,
+        versions: 30,
+        snapshots: 20,
+        pins: 0,
+        uploads: 10,
+        reclaimable: 13,
+        other: 67,
+        saved: 9,
+    };
     assert_eq!(split(&[]), plain);
     assert_eq!(split(&[Some(7), Some(40)]), SpaceStatus { pins: 47, other: 20, ..plain });
     assert_eq!(split(&[None, Some(40)]), SpaceStatus { pins: 72, reclaimable: 8, other: 0, ..plain });

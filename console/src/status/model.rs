@@ -281,8 +281,8 @@ pub struct CapacityStatus {
     pub full_in_days: Option<u64>,
 }
 
-/// The used space by what it is used for, in bytes with all replicas and parity. The figures add up to the capacity's
-/// `used`, or to more if objects are stored inline or replicas are missing.
+/// The used space by what it is used for, in bytes with all replicas and parity. Apart from `saved`, the figures add up
+/// to the capacity's `used`, or to more if objects are stored inline or replicas are missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
 pub struct SpaceStatus {
     /// Current keys.
@@ -299,6 +299,8 @@ pub struct SpaceStatus {
     pub reclaimable: u64,
     /// The rest, such as writes in progress, surplus replicas, and small blocks that wait for packing or repacking.
     pub other: u64,
+    /// The space that copies and restores would take in addition if they did not share the blocks of their sources.
+    pub saved: u64,
 }
 
 /// A datanode and its space.

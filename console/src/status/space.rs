@@ -19,7 +19,7 @@ pub(super) fn split(space: &Space, overview: &Overview, problems: &mut Vec<Probl
     let used = overview.capacity.last()?.used;
     let disks = overview.nodes.iter().filter(|node| has_capacity(node)).flat_map(|node| &node.volumes);
     let dead = total(disks.filter(|disk| !disk.failed).map(|disk| disk.dead_bytes));
-    let Space { live, versions, snapshots, uploads, mut deleting, .. } = *space;
+    let Space { live, versions, snapshots, uploads, saved, mut deleting, .. } = *space;
     let mut shares: Vec<u64> = space.pins.iter().map(|pin| pin.bytes.unwrap_or(0)).collect();
     let known = [live, versions, snapshots, uploads, deleting, dead];
     let mut other = used.saturating_sub(total(known.into_iter().chain(shares.iter().copied())));
@@ -32,7 +32,8 @@ pub(super) fn split(space: &Space, overview: &Overview, problems: &mut Vec<Probl
     if lacks_space && percent(pins, used) >= PINNED_PERCENT_MIN {
         problems.extend(advice(space, &shares, used).map(|text| Code::PinsHoldSpace.with(text)));
     }
-    Some(SpaceStatus { live, versions, snapshots, pins, uploads, reclaimable: dead.saturating_add(deleting), other })
+    let reclaimable = dead.saturating_add(deleting);
+    Some(SpaceStatus { live, versions, snapshots, pins, uploads, reclaimable, other, saved })
 }
 
 fn total(bytes: impl Iterator<Item = u64>) -> u64 {

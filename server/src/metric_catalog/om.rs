@@ -61,6 +61,7 @@ pub(super) const OM: &[Metric] = &[
          leader only.",
     )
     .by(&["kind"]),
+    gauge("ozone_om_saved_bytes", "Bytes after replication that copies and restores save by sharing; leader only."),
     gauge(
         "ozone_om_bucket_used_bytes",
         "Bytes of a bucket after replication, with versions, snapshots and uploads; leader only. Only the 50 largest \

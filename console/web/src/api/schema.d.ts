@@ -1122,6 +1122,7 @@ export interface components {
     };
     ObjectData: string;
     ObjectDetails: {
+      checksum?: string | null;
       encryption?: components["schemas"]["ObjectEncryption"] | null;
       etag: string;
       hasLegalHold: boolean;
@@ -1440,6 +1441,10 @@ export interface components {
       user: string;
     };
     RestoreAction: "create" | "replace" | "update" | "rename" | "delete";
+    RestoreBucket: {
+      bucket: string;
+      volume: string;
+    };
     RestoreChange: {
       action: components["schemas"]["RestoreAction"];
       cause?: string | null;
@@ -1476,9 +1481,11 @@ export interface components {
       confirmation?: string | null;
       paths?: components["schemas"]["RestorePath"][];
       snapshot?: string | null;
+      sourceBucket?: components["schemas"]["RestoreBucket"] | null;
       undo?: string | null;
     };
     RestoreSource: {
+      bucket?: components["schemas"]["RestoreBucket"] | null;
       historyGap?: string | null;
       mayLackQuotas: boolean;
       moment: components["schemas"]["Time"];
@@ -1583,6 +1590,7 @@ export interface components {
       other: number;
       pins: number;
       reclaimable: number;
+      saved: number;
       snapshots: number;
       uploads: number;
       versions: number;

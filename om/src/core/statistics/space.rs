@@ -8,6 +8,7 @@ use ozone_kvstore::{Read, Result};
 use ozone_proto::om::v1::{PinSpace, Space};
 
 use crate::tables::bucket::{self, BucketRow};
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::{decode, deleted, hold, pinned};
 
@@ -18,6 +19,7 @@ pub(crate) fn read(view: &dyn Read) -> Result<Space> {
         let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
         add_bucket(&mut space, &row, &usage::get(view, BucketId(row.id), DirectoryId::ROOT)?);
     }
+    subtract_copies(view, &mut space)?;
     Ok(space)
 }
 
@@ -44,6 +46,7 @@ pub(crate) fn of_deleted_blocks(view: &dyn Read) -> Result<Space> {
 pub(crate) fn add_bucket(space: &mut Space, row: &BucketRow, used: &UsageRow) {
     // A shared block counts for the owner that is likely to keep it longest.
     let mut shared = used.shared_bytes;
+    space.saved = space.saved.saturating_add(shared);
     for (sum, bytes) in [
         (&mut space.snapshots, used.retained_bytes),
         (&mut space.versions, used.version_bytes),
@@ -53,6 +56,23 @@ pub(crate) fn add_bucket(space: &mut Space, row: &BucketRow, used: &UsageRow) {
         shared = shared.saturating_sub(bytes);
     }
     space.uploads = space.uploads.saturating_add(used.upload_bytes(row.initial_replication()));
+}
+
+/// Subtracts the blocks that copies share, after all buckets were added. Nothing records which uses own them, so each
+/// use shrinks by the same proportion.
+pub(crate) fn subtract_copies(view: &dyn Read, space: &mut Space) -> Result<()> {
+    let uses = [&mut space.uploads, &mut space.snapshots, &mut space.versions, &mut space.live];
+    let mut total = uses.iter().fold(0, |sum: u64, bytes| sum.saturating_add(**bytes));
+    // The counter also has the copies that wait to be reclaimed, which no bucket counts.
+    let mut copied = meta::get(view, GlobalCounter::CopiedBytes)?.min(total);
+    space.saved = space.saved.saturating_add(copied);
+    for bytes in uses {
+        let share = (u128::from(copied) * u128::from(*bytes)).checked_div(total.into()).unwrap_or(0) as u64;
+        total = total.saturating_sub(*bytes);
+        copied -= share;
+        *bytes -= share;
+    }
+    Ok(())
 }
 
 /// Returns the split by the label of its metric. A pin from before the upgrade stops the delete queue, so the queue

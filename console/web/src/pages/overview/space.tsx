@@ -34,6 +34,7 @@ export function UsedSpace({ status: { space } }: { status: Status }) {
           </div>
         ))}
       </dl>
+      {space.saved > 0 && <p class="muted">Copies and restores save {formatBytes(space.saved)} by sharing blocks.</p>}
     </Card>
   );
 }
