@@ -153,8 +153,9 @@ impl ConvertArgs {
         let left = progress.unconverted.filter(|_| target == current && !progress.is_counting);
         let growth = match kept {
             Some(_) => left.map_or(needed, |left| target.stored(left.bytes)),
-            None => needed.saturating_sub(info.used_replicated_bytes),
+            None => needed.saturating_sub(info.used_replicated_bytes.saturating_sub(work.shared_bytes_max)),
         };
+        let kept = kept.or((work.shared_bytes_max > 0).then_some("copies may share the old data"));
         let free = target.stored(checked.available_bytes);
         if growth > free && checked.obstacle.is_empty() {
             let growth = render::bytes(growth);

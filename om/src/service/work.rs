@@ -18,7 +18,7 @@ use super::prefetch::dry_run_stamp;
 use super::stopped_jobs::{FailedLogs, JobId};
 use super::{Context, WorkService, reply};
 use crate::core::command::{Address, Command, CommandRequest, RewriteWork, WorkCommand};
-use crate::core::work::held::Holds;
+use crate::core::work::held::{Holds, shared_bytes_max};
 use crate::core::work::progress::{self, Time};
 use crate::core::work::queue::{self, Acknowledgment, Demand, Offer};
 use crate::core::{CoreError, NamespaceView, check_commit, find_bucket};
@@ -41,7 +41,8 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 /// LIMIT: the percentage of the usable capacity that copies leave free for clients and for repair.
 const RESERVED_PERCENT: u64 = 5;
 /// The advice if a smaller copy does not fit because the old blocks would stay.
-const HELD_REMEDY: &str = "a backup, a restore or a snapshot keeps the old data, so add disks or wait until that ends";
+const HELD_REMEDY: &str =
+    "a backup, a restore, a snapshot or another key keeps the old data, so add disks or wait until that ends";
 
 /// Returns the bytes of objects that copies may still write with a replication.
 pub(super) const fn free_beyond_reserve(space: &WriteTolerance) -> u64 {
@@ -177,7 +178,8 @@ impl<L: Log> WorkService<L> {
         let read = self.shared.read_blocking(move |view| {
             let work = progress::of_bucket(view, &bucket, time)?;
             let row = find_bucket(view, &bucket)?;
-            Ok((om::BucketWork { is_pinned: Holds::read(view)?.keep_bucket(&row), ..work }, row))
+            let is_pinned = Holds::read(view)?.keep_bucket(&row);
+            Ok((om::BucketWork { is_pinned, shared_bytes_max: shared_bytes_max(view, &row)?, ..work }, row))
         });
         let (mut work, bucket) = read.await?;
         let caller = context.caller();

@@ -1,13 +1,17 @@
 //! Finds out whether a copy would free an object's old blocks, or whether something holds them.
 
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_kvstore::Read;
 
 use super::task::Object;
 use crate::core::CoreError;
 use crate::core::blocks::freed::{UNKNOWN_BIRTH, birth};
+use crate::core::buckets::quota::bucket_used_bytes;
 use crate::tables::bucket::BucketRow;
 use crate::tables::hold::{self, HoldRow};
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::pinned::{self, Lifetime, Window};
+use crate::tables::usage;
 
 /// The holds on freed blocks: the pins of backups, and a restore that was not released.
 pub(crate) struct Holds {
@@ -39,4 +43,11 @@ impl Holds {
     pub fn keep_bucket(&self, bucket: &BucketRow) -> bool {
         self.keep_everything() || self.holds.iter().any(|(_, hold)| hold.created_ms >= bucket.created_ms)
     }
+}
+
+/// Returns the most bytes after replication that a bucket's usage counts, and that rewriting its objects would not free
+/// because they share blocks. Nothing records which buckets have the cluster's copies.
+pub(crate) fn shared_bytes_max(view: &dyn Read, bucket: &BucketRow) -> Result<u64, CoreError> {
+    let used = bucket_used_bytes(bucket, &usage::get(view, BucketId(bucket.id), DirectoryId::ROOT)?);
+    Ok(meta::get(view, GlobalCounter::CopiedBytes)?.min(used))
 }

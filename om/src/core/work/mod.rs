@@ -28,6 +28,8 @@ pub(crate) mod progress;
 pub(crate) mod queue;
 pub(crate) mod scan;
 #[cfg(test)]
+mod shared_test;
+#[cfg(test)]
 mod storage_test;
 pub(crate) mod task;
 #[cfg(test)]

@@ -164,6 +164,7 @@ impl Run {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         };

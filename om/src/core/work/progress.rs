@@ -152,6 +152,7 @@ fn describe(
         problems,
         has_workers: false,
         is_pinned: false,
+        shared_bytes_max: 0,
         other_authors: Default::default(),
     })
 }

@@ -71,7 +71,7 @@ pub(crate) struct Offer {
     pub items: Vec<om::WorkItem>,
     /// The rows of the items whose copy is the way to free space: it is smaller, and nothing holds the old blocks.
     pub shrinking: BTreeSet<Bytes>,
-    /// The rows of the items whose copy is smaller, but whose old blocks a pin, a restore or a snapshot holds.
+    /// The rows of the items whose copy is smaller, but whose old blocks a pin, a restore, a snapshot or a key holds.
     pub held: BTreeSet<Bytes>,
     /// The raw size of the blocks that wait for their deletion, including the old blocks of recent copies.
     pub deleting_bytes: u64,

@@ -272,6 +272,8 @@ impl Task {
             _ => due_transition(view, bucket, &object.item, &object.stored(row.clone()), now_ms)?,
         };
         let own_target = object.own_target(bucket, state).filter(|_| transition.is_none());
+        // The other owners would keep the fragments, so a merged copy would only add to them.
+        let is_mergeable = object.is_fragmented() && !object.is_shared(view, bucket)?;
         let (reason, replication, class) = match (transition, own_target) {
             (Some(due), _) => (WorkReason::Transition, due.replication.parse()?, Some(due.storage_class)),
             (_, Some(target)) => (WorkReason::Conversion, target, None),
@@ -279,7 +281,7 @@ impl Task {
                 (WorkReason::Conversion, key::replication_of(bucket.replication), None)
             }
             _ if row.content.has_fallback => (WorkReason::Fallback, row.replication(), None),
-            _ if object.is_fragmented() => (WorkReason::Fragmented, row.replication(), None),
+            _ if is_mergeable => (WorkReason::Fragmented, row.replication(), None),
             _ => return Ok(None),
         };
         let Some(path) = path_of(view, bucket, &object.name()?)? else { return Ok(None) };
@@ -287,7 +289,7 @@ impl Task {
         let step = if row.is_open() {
             Step::wait_for_close()
         } else if !object.has_blocks() && own_target.is_none()
-            || replication == row.replication() && !object.is_wasteful()
+            || replication == row.replication() && !row.content.has_fallback && !is_mergeable
         {
             Step::Relabel
         } else if bucket.lock.is_some() && tolerance(target) == 0 && tolerance(row.content.replication) > 0 {

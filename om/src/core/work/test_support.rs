@@ -165,12 +165,16 @@ impl Test {
         }
     }
 
-    /// Returns the items of a lease, and whether the OM has settled other rows.
-    pub fn lease(&mut self, limit: usize) -> (Vec<om::WorkItem>, bool) {
+    pub fn offer(&self, limit: usize) -> queue::Offer {
         let (now_ms, leased, paused) = (self.bucket.fixture.now_ms, BTreeSet::new(), BTreeSet::new());
         let (first_bucket, bytes_max, can_encrypt) = (BucketId(0), u64::MAX, self.can_encrypt);
         let demand = Demand { limit, bytes_max, first_bucket, leased, paused, can_encrypt, now_ms, expiry_ms: now_ms };
-        let offer = self.bucket.read(|view, _| queue::offer(view, &demand)).unwrap();
+        self.bucket.read(|view, _| queue::offer(view, &demand)).unwrap()
+    }
+
+    /// Returns the items of a lease, and whether the OM has settled other rows.
+    pub fn lease(&mut self, limit: usize) -> (Vec<om::WorkItem>, bool) {
+        let offer = self.offer(limit);
         let has_settled = !offer.to_settle.is_empty();
         self.bucket.run(Command::Work(WorkCommand::Settle(offer.to_settle)));
         (offer.items, has_settled)
