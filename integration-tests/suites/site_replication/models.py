@@ -44,6 +44,12 @@ class Objects:
             version.tags = str(random.randrange(1000))
             tagging = {"TagSet": [{"Key": "n", "Value": version.tags}]}
             s3.put_object_tagging(**where, VersionId=version.id, Tagging=tagging)
+        elif choice < 0.5 and with_data:
+            source = random.choice(with_data)
+            options = {"ServerSideEncryption": "AES256"} if source.is_encrypted else {}
+            original = where | {"VersionId": source.id}
+            copy = s3.copy_object(**where, CopySource=original, MetadataDirective="REPLACE", **options)
+            history.append(Version(copy["VersionId"], source.digest, source.tags, source.is_encrypted))
         else:
             options = random.choice([{}, {"ServerSideEncryption": "AES256"}])
             data = random.randbytes(5 * MIB + 1 if choice > 0.99 else random.choice(SIZES))

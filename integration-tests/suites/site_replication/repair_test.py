@@ -1,5 +1,6 @@
 """A site that loses blocks says so, keeps the other site's copies, and gets its data back from there."""
 
+import json
 from random import Random
 
 import pytest
@@ -23,6 +24,15 @@ def fill(client, bucket, random):
         # Only a mirror keeps a gap in the numbers.
         parts = {1: random.randbytes(5 * MIB), 3 if bucket == "tree" else 2: random.randbytes(70_000)}
         upload(client, bucket, f"{name}/parts", parts, ChecksumAlgorithm="CRC32", **options)
+        # Copies share the blocks, and an encrypted one has wrapped keys in place of salts.
+        for source in ("small", "parts"):
+            original = {"Bucket": bucket, "Key": f"{name}/{source}"}
+            client.copy_object(Bucket=bucket, Key=f"{name}/{source}-copy", CopySource=original, **options)
+        where = {"Bucket": bucket, "Key": f"{name}/part-copy"}
+        where["UploadId"] = client.create_multipart_upload(**where, **options)["UploadId"]
+        part = client.upload_part_copy(**where, PartNumber=1, CopySource={"Bucket": bucket, "Key": f"{name}/small"})
+        parts = [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]
+        client.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
 
 
 def view(side):
@@ -53,6 +63,8 @@ def paired(sides):
     east.site("replicate tree west --every 1s")
     east.site("status --wait")
     assert view(west) == view(east) and not east.differences()
+    saved = [json.loads(side.server.attempt("admin status --json").stdout)["space"]["saved"] for side in sides]
+    assert saved[0] >= 4 * (5 * MIB + 670_000) and saved[1] == 0
     return east, west
 
 
