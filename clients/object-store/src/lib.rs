@@ -5,6 +5,7 @@
 //!
 //! - An ETag is the key's generation, which changes with every write.
 //! - In a versioned bucket, writes and reads report a version ID, which [`GetOptions::version`] accepts.
+//! - A copy shares the blocks of its source if it can.
 //! - The parts of a multipart upload can have any length, because they are committed together as one key.
 //!
 //! Operations run as the client's user. In a cluster with certificates, create the client with
@@ -44,13 +45,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
     CopyMode, CopyOptions, GetOptions, GetRange, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, RenameTargetMode,
     Result,
 };
+use ozone_client::copy::{Inherit, inherited_meta};
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_client::upload::check_key;
 use ozone_client::{CallContext, Client};
@@ -156,20 +158,20 @@ impl Bucket {
         self.client.info_bucket(&self.context(), request).await.map_err(generic_error)
     }
 
-    /// Writes a stream of bytes and commits it as the key `location`.
+    /// Writes `payload` and commits it as the key `location`.
     async fn write_key(
         &self,
         location: &Path,
-        length: u64,
-        mut chunks: impl Stream<Item = Result<Bytes>> + Send + Unpin,
+        payload: PutPayload,
         meta: om::ObjectMeta,
         conditions: om::Conditions,
     ) -> Result<PutResult> {
+        let length = payload.content_length() as u64;
         let writer = self.client.writer(&self.context(), &self.bucket_info().await?, Some(length));
         let mut writer = writer.map_err(generic_error)?;
         let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
         self.check(location, commit.clone(), length).await?;
-        while let Some(chunk) = chunks.try_next().await? {
+        for chunk in payload {
             writer.write(chunk).await.map_err(|error| key_error(error, location))?;
         }
         writer.renew(&self.context());
@@ -199,20 +201,22 @@ impl Bucket {
 
     /// Copies a key and returns the generation of the source that was copied.
     async fn copy_key(&self, from: &Path, to: &Path, mode: CopyMode) -> Result<u64> {
-        let OpenedObject { meta, om_meta, bytes, generation, lacks_tags, .. } =
-            self.open(from, &GetOptions::default()).await?;
-        if lacks_tags {
-            let text = "cannot copy the key with its tags: policies do not allow s3:GetObjectTagging";
-            return Err(key_error(ozone_common::Error::new(ErrorCode::PermissionDenied, text), from));
-        }
+        let lookup = om::LookupKey {
+            bucket: Some(self.address.clone()),
+            key: from.as_ref().to_owned().into(),
+            ..om::LookupKey::default()
+        };
+        let source = self.client.copy_source(&self.context(), lookup).await.map_err(|error| key_error(error, from))?;
+        let meta = inherited_meta(source.info(), Inherit::ALL).map_err(|error| key_error(error, from))?;
         let conditions = match mode {
             CopyMode::Overwrite => om::Conditions::default(),
             CopyMode::Create => om::Conditions { if_absent: true, ..Default::default() },
         };
-        let om::ObjectMeta { headers, user, tags, .. } = om_meta;
-        let om_meta = om::ObjectMeta { headers, user, tags, ..om::ObjectMeta::default() };
-        self.write_key(to, meta.size, bytes, om_meta, conditions).await?;
-        Ok(generation)
+        let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
+        let (bucket, commit) = (self.bucket_info().await?, self.addressed(to, commit));
+        let copied = self.client.copy_key(&self.context(), &source, &bucket, commit, drop).await;
+        copied.map_err(|error| key_error(error, to))?;
+        Ok(source.info().generation)
     }
 
     /// Deletes a key if it still has the given generation. Succeeds without effect if the key was changed or deleted.
@@ -305,14 +309,7 @@ impl Bucket {
                 Ok(reader.next().await.map_err(generic_error)?.map(|bytes| (bytes, Some(reader))))
             });
             let bytes = stream::iter(first.map(Ok)).chain(rest).boxed();
-            return Ok(OpenedObject {
-                meta,
-                generation: info.generation,
-                lacks_tags: info.withheld.iter().any(|part| part == "tags"),
-                om_meta: info.meta.unwrap_or_default(),
-                range,
-                bytes,
-            });
+            return Ok(OpenedObject { meta, om_meta: info.meta.unwrap_or_default(), range, bytes });
         }
         unreachable!("the retry loop only ends by returning")
     }
@@ -321,11 +318,8 @@ impl Bucket {
 /// A key that is open for reading.
 struct OpenedObject {
     meta: ObjectMeta,
-    generation: u64,
     /// The key's HTTP headers, user metadata and tags.
     om_meta: om::ObjectMeta,
-    /// Whether the key has tags that the user may not read.
-    lacks_tags: bool,
     range: Range<u64>,
     bytes: BoxStream<'static, Result<Bytes>>,
 }
@@ -358,9 +352,7 @@ impl ObjectStore for Bucket {
                 (om::Conditions { if_generation: meta::generation(&version, location)?, ..Default::default() }, true)
             }
         };
-        let length = payload.content_length() as u64;
-        let chunks = stream::iter(payload).map(Ok);
-        self.write_key(location, length, chunks, meta, conditions).await.map_err(|error| match error {
+        self.write_key(location, payload, meta, conditions).await.map_err(|error| match error {
             // The object was deleted, so it no longer has the version that the caller expects.
             object_store::Error::NotFound { path, source } if is_update => {
                 object_store::Error::Precondition { path, source }
@@ -382,7 +374,7 @@ impl ObjectStore for Bucket {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let OpenedObject { meta, om_meta, range, bytes, .. } = self.open(location, &options).await?;
+        let OpenedObject { meta, om_meta, range, bytes } = self.open(location, &options).await?;
         let payload = GetResultPayload::Stream(bytes);
         let attributes = meta::attributes(&om_meta);
         Ok(GetResult { payload, meta, range, attributes, extensions: Default::default() })

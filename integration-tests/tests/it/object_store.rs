@@ -19,20 +19,20 @@ use ozone_client::{CallContext, Client};
 use ozone_integration_tests::{Cluster, run};
 use ozone_object_store::Bucket;
 
-/// Checks the tags with the native client, because `ObjectStore` can write tags but cannot read them.
-async fn copies_keep_tags(store: &dyn ObjectStore, client: &Client, bucket: &str) {
+/// Checks with the native client, because `ObjectStore` can write tags but cannot read them.
+async fn copies_keep_tags_and_blocks(store: &dyn ObjectStore, client: &Client, bucket: &str) {
     let mut tags = TagSet::default();
     tags.push("colour", "deep blue");
     let options = PutOptions { tags, ..PutOptions::default() };
-    store.put_opts(&"tagged".into(), "bytes".into(), options).await.unwrap();
+    store.put_opts(&"tagged".into(), vec![7; 100_000].into(), options).await.unwrap();
     store.copy_opts(&"tagged".into(), &"copy".into(), CopyOptions::default()).await.unwrap();
-    let request = LookupKey {
-        bucket: Some(BucketAddress { volume: "s3v".into(), bucket: bucket.into() }),
-        key: "copy".into(),
-        ..LookupKey::default()
+    let lookup = async |key: &'static str| {
+        let bucket = Some(BucketAddress { volume: "s3v".into(), bucket: bucket.into() });
+        let request = LookupKey { bucket, key: key.into(), want_data: true, ..LookupKey::default() };
+        client.lookup_key(&CallContext::new("tags", None, Duration::from_secs(10)), request).await.unwrap()
     };
-    let ctx = CallContext::new("tags", None, Duration::from_secs(10));
-    let found = client.lookup_key(&ctx, request).await.unwrap();
+    let found = lookup("copy").await;
+    assert_eq!(found.blocks[0].block, lookup("tagged").await.blocks[0].block);
     assert_eq!(found.info.unwrap().meta.unwrap().tags.get("colour").map(String::as_str), Some("deep blue"));
 }
 
@@ -149,7 +149,7 @@ fn bucket_passes_object_store_tests() {
             copy_rename_nonexistent_object(&store).await;
             assert!(matches!(get_nonexistent_object(&store, None).await, Err(object_store::Error::NotFound { .. })));
             stream_get(&store).await;
-            copies_keep_tags(&*store, &client, &name).await;
+            copies_keep_tags_and_blocks(&*store, &client, &name).await;
             if layout == "OBJECT_STORE" {
                 enable_versioning(&client, &name).await;
                 reads_return_the_requested_version(&*store).await;

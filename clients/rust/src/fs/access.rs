@@ -22,12 +22,10 @@ impl FileSystem {
     }
 
     /// Checks that the caller may remove a file, and also read it if `read` is set.
-    pub(super) async fn check_removable(
-        &self,
-        ctx: &CallContext,
-        location: &ResolvedPath,
-        read: bool,
-    ) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// The same as [`FileSystem::check_access`].
+    pub async fn check_removable(&self, ctx: &CallContext, location: &ResolvedPath, read: bool) -> Result<(), Error> {
         let request = om::CheckAccess { object: acl_object(location), read, delete: true, ..Default::default() };
         self.client.check_access(ctx, request).await.map(drop)
     }

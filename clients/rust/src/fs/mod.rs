@@ -10,6 +10,7 @@ mod access;
 pub mod acl;
 mod bucket_cache;
 pub mod checksum;
+mod copy;
 mod inode;
 mod list;
 pub mod path;
@@ -315,7 +316,7 @@ impl FileSystem {
             return Err(Error::invalid("volumes and buckets cannot be renamed"));
         };
         if bucket != other {
-            let text = "cannot rename across buckets; copy the files and delete the originals instead";
+            let text = "cannot rename across buckets atomically; move the files with `ozone fs -mv`";
             return Err(Error::invalid(text));
         }
         if from.is_empty() || to.is_empty() {

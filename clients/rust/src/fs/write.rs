@@ -1,26 +1,16 @@
-//! The [`FileSystem`] operations that write files: create, append, truncate and concat.
-
-use std::collections::HashSet;
-use std::time::Duration;
+//! The [`FileSystem`] operations that write files: create and append.
 
 use bytes::Bytes;
-use ozone_common::limits::DELETE_KEYS_MAX;
-use ozone_common::name::split_snapshot;
-use ozone_common::{Error, ErrorCode, RetryClass};
-use ozone_md5::md5;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::inode::DIRECTORY_MODE;
 use ozone_proto::om::v1::{self as om, OpenMode};
 
 use super::path::ResolvedPath;
-use super::status::FileStatus;
 use super::{FileSystem, status};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::upload::{Upload, Uploads};
 use crate::write::{FileWriter, KeyWriter, Written};
-
-/// Timeout of each step of a long-running operation.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options for creating a file.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +48,7 @@ impl Creation {
 }
 
 /// Returns a file's bucket and path, or `None` if `location` can only be a directory.
-fn file_address(location: &ResolvedPath) -> Option<(om::BucketAddress, Bytes)> {
+pub(super) fn file_address(location: &ResolvedPath) -> Option<(om::BucketAddress, Bytes)> {
     match location {
         ResolvedPath::In(bucket, path) if !path.is_empty() => Some((bucket.clone(), path.clone())),
         _ => None,
@@ -199,12 +189,26 @@ impl FileSystem {
         location: &ResolvedPath,
         creation: Creation,
     ) -> Result<KeyWriter, Error> {
+        self.client.writer(ctx, &self.bucket_for_create(ctx, location, creation.only_last).await?, None)
+    }
+
+    /// Checks the path of a new entry, and returns the current properties of its bucket. `only_last` is as in
+    /// [`Creation`].
+    ///
+    /// # Errors
+    /// Those of [`Creation::request`] and [`FileSystem::begin`].
+    pub async fn bucket_for_create(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        only_last: bool,
+    ) -> Result<om::BucketInfo, Error> {
         let (address, path) = new_file_address(location)?;
         // A cached bucket could lack a new default encryption, and the OM would then reject the commit.
         let lookup = self.client.info_bucket(ctx, om::InfoBucket { address: Some(address.clone()) });
         let bucket = self.client.before_write(ctx, (&address, &path), lookup).await;
         let is_flat = bucket.as_ref().is_ok_and(|bucket| bucket.layout == "OBJECT_STORE");
-        if creation.only_last
+        if only_last
             && !is_flat
             && let Some(end) = path.iter().rposition(|byte| *byte == b'/')
             && self.try_status(ctx, &ResolvedPath::In(address, path.slice(..end))).await?.is_none()
@@ -214,7 +218,7 @@ impl FileSystem {
                 "cannot create the file: its parent directory does not exist",
             ));
         }
-        self.client.writer(ctx, &bucket?, None)
+        bucket
     }
 
     /// Commits the data of a writer from [`FileSystem::begin`], which makes the file visible.
@@ -228,7 +232,23 @@ impl FileSystem {
         creation: Creation,
         written: Written,
     ) -> Result<(), Error> {
-        let (commit, _hold) = written.into_commit(self.new_file_commit(location, creation)?);
+        self.finish_with_meta(ctx, location, creation, written, om::ObjectMeta::default()).await
+    }
+
+    /// Like [`FileSystem::finish`], for a file that has digests, headers, user metadata or tags.
+    ///
+    /// # Errors
+    /// The same as [`FileSystem::finish`].
+    pub async fn finish_with_meta(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        creation: Creation,
+        written: Written,
+        meta: om::ObjectMeta,
+    ) -> Result<(), Error> {
+        let commit = om::CommitKey { meta: Some(meta), ..self.new_file_commit(location, creation)? };
+        let (commit, _hold) = written.into_commit(commit);
         self.client.commit_key(ctx, commit).await.map(drop).map_err(map_create_error)
     }
 
@@ -247,7 +267,7 @@ impl FileSystem {
         Uploads::default().begin(&self.client, ctx, commit, length).await.map_err(map_create_error)
     }
 
-    fn new_file_commit(&self, location: &ResolvedPath, creation: Creation) -> Result<om::CommitKey, Error> {
+    pub(super) fn new_file_commit(&self, location: &ResolvedPath, creation: Creation) -> Result<om::CommitKey, Error> {
         let (bucket, key) = new_file_address(location)?;
         Ok(om::CommitKey {
             bucket: Some(bucket),
@@ -271,246 +291,9 @@ impl FileSystem {
         let request = om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() };
         self.client.file_writer(ctx, bucket, request).await
     }
-
-    /// Truncates a file to `length` bytes by rewriting them. Readers see either the old file or the new one.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the file is shorter than `length`, or any error of [`FileSystem::append`].
-    pub async fn truncate(&self, ctx: &CallContext, location: &ResolvedPath, length: u64) -> Result<(), Error> {
-        let mut writer = self.append(ctx, location).await?;
-        let before = writer.length();
-        if length > before {
-            // Close the file now instead of on drop, because the caller may reopen it as soon as it sees the error.
-            writer.close().await?;
-            let text =
-                format!("Cannot truncate to a larger file size. Current size: {before}, truncate size: {length}");
-            return Err(Error::invalid(text));
-        }
-        if length < before {
-            writer.replace_contents();
-            // The path may refer to another file by now, so identify the file by its lease.
-            let lease = writer.lease();
-            self.copy(ctx, location, |status| status.lease == lease, length, &mut writer).await?;
-        }
-        writer.close().await
-    }
-
-    /// Appends the data of `sources` to `target`, and then deletes the sources. The append is atomic.
-    ///
-    /// If [the OM can move the blocks](om::ConcatResult), the whole call is atomic. Otherwise the data is copied.
-    ///
-    /// # Errors
-    /// - `InvalidArgument` if there are no sources, or a source is repeated, is the target or is in a snapshot.
-    /// - `LeaseHeld` if a source is open for writing.
-    /// - `KeyChanged` if a source was modified concurrently. If this is detected after the append, the target has all
-    ///   the data, and that source and the following ones are not deleted.
-    /// - `PreconditionFailed` if the call repeats the target's latest concat.
-    /// - Any error of [`FileSystem::append`].
-    ///
-    /// Do not retry an error that occurs while or after the target is closed. Its message describes the state of the
-    /// files.
-    pub async fn concat(
-        &self,
-        ctx: &CallContext,
-        target: &ResolvedPath,
-        sources: &[ResolvedPath],
-    ) -> Result<(), Error> {
-        if sources.is_empty() {
-            return Err(Error::invalid("concat: no source files"));
-        }
-        if !are_distinct(target, sources) {
-            return Err(Error::invalid("concat: the sources must differ from each other and from the target"));
-        }
-        if sources.iter().any(is_in_snapshot) {
-            return Err(Error::invalid("concat: a source is in a snapshot and cannot be deleted"));
-        }
-        let mut statuses = Vec::with_capacity(sources.len());
-        for source in sources {
-            // A source that cannot be deleted must fail the call before its data is appended.
-            self.check_removable(ctx, source, true).await?;
-            let status = self.status(ctx, source).await?;
-            if status.is_directory {
-                return Err(Error::new(ErrorCode::NotAFile, "concat: a source is a directory"));
-            }
-            if status.lease != 0 {
-                return Err(Error::new(ErrorCode::LeaseHeld, "concat: a source is open for writing"));
-            }
-            statuses.push(status);
-        }
-        let id = concat_id(&self.bucket_and_path(&sources[0], "file data")?.0, statuses[0].generation);
-        if Box::pin(self.move_blocks(ctx, target, sources, &statuses, id)).await? {
-            return Ok(());
-        }
-        let mut writer = self.append(ctx, target).await?;
-        for (source, status) in sources.iter().zip(&statuses) {
-            let is_same = |current: &FileStatus| current.content == status.content;
-            self.copy(&ctx.renewed(STEP_TIMEOUT), source, is_same, status.length, &mut writer).await?;
-        }
-        writer.close_concat(id).await.map_err(|error| match error.code {
-            ErrorCode::PreconditionFailed => partial_concat_error(
-                error,
-                "an earlier concat already appended the first source to the target; nothing was added or deleted",
-            ),
-            _ => partial_concat_error(
-                error,
-                "no source was deleted; check the target's length to see whether the data was appended",
-            ),
-        })?;
-        for (source, before) in sources.iter().zip(statuses) {
-            let (bucket, path) = self.bucket_and_path(source, "file data")?;
-            let bucket = Some(bucket);
-            let if_closed_at = before.generation;
-            let request = om::DeletePath { bucket, path: path.clone(), if_closed_at, ..Default::default() };
-            self.client.delete_path(&ctx.renewed(STEP_TIMEOUT), request).await.map_err(|error| {
-                let path = String::from_utf8_lossy(&path);
-                partial_concat_error(
-                    error,
-                    &format!("the data was appended, but `{path}` and later sources may still exist"),
-                )
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Has the OM perform a concat. Returns `false` if it cannot, and the contents of all files are unchanged.
-    async fn move_blocks(
-        &self,
-        ctx: &CallContext,
-        target: &ResolvedPath,
-        sources: &[ResolvedPath],
-        statuses: &[FileStatus],
-        id: u64,
-    ) -> Result<bool, Error> {
-        let Some((bucket, target)) = file_address(target).filter(|_| sources.len() <= DELETE_KEYS_MAX) else {
-            return Ok(false);
-        };
-        let mut request = om::ConcatFiles { bucket: Some(bucket.clone()), target, sources: Vec::new(), id };
-        for (source, status) in sources.iter().zip(statuses) {
-            let Some((_, path)) = file_address(source).filter(|(other, _)| *other == bucket) else { return Ok(false) };
-            request.sources.push(om::ConcatSource { path, generation: status.generation });
-        }
-        let result = self.client.concat_files(ctx, request.clone()).await?;
-        if result.inline_files.is_empty() {
-            return Ok(result.is_done);
-        }
-        for path in result.inline_files {
-            if let Err(error) = self.move_to_block(&ctx.renewed(STEP_TIMEOUT), &bucket, path).await {
-                tracing::debug!(%error, "failed to move an inline file to a block; copying the files of the concat");
-                return Ok(false);
-            }
-        }
-        Ok(self.client.concat_files(&ctx.renewed(STEP_TIMEOUT), request).await?.is_done)
-    }
-
-    /// Rewrites a file that is still inline and unencrypted, which keeps its generation.
-    async fn move_to_block(&self, ctx: &CallContext, bucket: &om::BucketAddress, key: Bytes) -> Result<(), Error> {
-        let found = self.locate(ctx, &ResolvedPath::In(bucket.clone(), key.clone()), 0, 0).await?;
-        let status = FileStatus::from(found.info.clone().unwrap_or_default());
-        if let Some(replication) = status.kept.filter(|_| !found.inline.is_empty() && !status.is_encrypted) {
-            let (request, _holds) = self.client.copy_stored(ctx, bucket, &found, replication, None).await?;
-            self.client.commit_rewrite(ctx, om::RewriteKey { key, ..request }).await?;
-        }
-        Ok(())
-    }
-
-    /// Copies the first `length` bytes of the file `from` to a writer. `is_expected` identifies the intended file.
-    ///
-    /// # Errors
-    /// `KeyChanged` if the path now refers to another file, or the file is too short.
-    async fn copy(
-        &self,
-        ctx: &CallContext,
-        from: &ResolvedPath,
-        is_expected: impl FnOnce(&FileStatus) -> bool,
-        length: u64,
-        to: &mut FileWriter,
-    ) -> Result<(), Error> {
-        let (status, mut reader) = self.open(ctx, from, 0, Some(length)).await?;
-        if !is_expected(&status) || status.length < length {
-            return Err(Error::new(ErrorCode::KeyChanged, "cannot copy the file: it was replaced concurrently"));
-        }
-        while let Some(reader) = &mut reader
-            && let Some(bytes) = reader.next().await?
-        {
-            to.write(bytes).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Maps the error of a create. If the path is a directory, the caller gets `KeyAlreadyExists`.
-fn map_create_error(error: Error) -> Error {
+pub(super) fn map_create_error(error: Error) -> Error {
     if error.code == ErrorCode::NotAFile { Error::new(ErrorCode::KeyAlreadyExists, error.message) } else { error }
-}
-
-fn is_in_snapshot(location: &ResolvedPath) -> bool {
-    matches!(location, ResolvedPath::In(_, path) if split_snapshot(path).is_some())
-}
-
-/// Derives a nonzero id for a concat from its first source, because not every client sends call ids. That source is
-/// deleted first, so a retry either has the same id or does not find the source.
-fn concat_id(bucket: &om::BucketAddress, generation: u64) -> u64 {
-    let digest = md5(format!("{}/{}/{generation}", bucket.volume, bucket.bucket).as_bytes());
-    digest.first_chunk().map_or(0, |first| u64::from_be_bytes(*first)).max(1)
-}
-
-/// Wraps the error of a concat that may have changed its target. It replaces any code that would make a client retry or
-/// assume that the target is missing.
-fn partial_concat_error(error: Error, state: &str) -> Error {
-    use ErrorCode as E;
-    let code = match error.code {
-        E::KeyChanged | E::PermissionDenied | E::PreconditionFailed | E::QuotaExceeded => error.code,
-        _ => E::Internal,
-    };
-    Error { code, retry: RetryClass::Never, ..error.context(format_args!("concat: {state}")) }
-}
-
-/// Returns whether all paths differ. This runs in linear time, because one request can list a million sources.
-fn are_distinct(target: &ResolvedPath, sources: &[ResolvedPath]) -> bool {
-    let mut seen = HashSet::from([target]);
-    sources.iter().all(|source| seen.insert(source))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_duplicate_among_many_sources() {
-        let mut sources: Vec<ResolvedPath> = (0..100_000).map(|n| ResolvedPath::Volume(format!("v{n}"))).collect();
-        assert!(are_distinct(&ResolvedPath::Top, &sources));
-        assert!(!are_distinct(&sources[7], &sources));
-        sources.push(sources[7].clone());
-        assert!(!are_distinct(&ResolvedPath::Top, &sources));
-    }
-
-    fn address(bucket: &str) -> om::BucketAddress {
-        om::BucketAddress { volume: "vol".into(), bucket: bucket.into() }
-    }
-
-    #[test]
-    fn detects_source_in_snapshot() {
-        for (path, expected) in [(".snapshot/s/f", true), ("d/.snapshot/s/f", true), ("d/f.snapshot", false)] {
-            assert_eq!(is_in_snapshot(&ResolvedPath::In(address("one"), path.into())), expected, "{path}");
-        }
-    }
-
-    #[test]
-    fn concat_ids_differ_by_source() {
-        let ids =
-            [("one", 1), ("one", 2), ("two", 1)].map(|(bucket, generation)| concat_id(&address(bucket), generation));
-        assert_eq!(HashSet::from(ids).len(), 3);
-    }
-
-    #[test]
-    fn partial_concat_is_not_retryable() {
-        use ErrorCode as E;
-        for (cause, code) in
-            [(E::Unavailable, E::Internal), (E::KeyNotFound, E::Internal), (E::KeyChanged, E::KeyChanged)]
-        {
-            let error = partial_concat_error(Error::new(cause, "cause"), "state");
-            assert_eq!((error.code, error.retry), (code, RetryClass::Never));
-            assert_eq!(error.message, "concat: state: cause");
-        }
-    }
 }
