@@ -213,8 +213,9 @@ impl TouchArgs {
             address::require_file_name(path)?;
             match transfer::create_empty(shell, &location, false).await {
                 // Another client has created the file meanwhile.
-                Err(Error { code: ErrorCode::KeyAlreadyExists, .. }) => {}
-                created if created.is_err() || self.time.is_none() => return Ok(created?),
+                Err(error) if matches!(error.downcast_ref(), Some(Error { code: ErrorCode::KeyAlreadyExists, .. })) => {
+                }
+                created if created.is_err() || self.time.is_none() => return created,
                 _ => {}
             }
         }

@@ -26,6 +26,9 @@ pub struct CopyArgs {
     /// Keep the times (t), owner (o), permissions (p), ACL (a) or extended attributes (x), as in -ptopax; -p is -ptop
     #[arg(short, value_name = "LETTERS", num_args = 0..=1, require_equals = true, default_missing_value = "top")]
     preserve: Option<String>,
+    /// Write new data instead of sharing the sources' blocks
+    #[arg(long)]
+    no_share: bool,
     #[command(flatten)]
     tuning: Tuning,
     /// Source paths or globs, then the destination, which must be a directory if there are several sources
@@ -82,7 +85,10 @@ impl CopyArgs {
         } else {
             let _turn = self.tuning.turn().await?;
             let options = create_options(self.force);
-            copy_file(shell, from, to, Creation { mode: base_mode.unwrap_or(options.mode), ..options }).await?;
+            let options = Creation { mode: base_mode.unwrap_or(options.mode), ..options };
+            let source = shell.fs.copy_source(&shell.context(), from).await?;
+            let source = if self.no_share { source.without_sharing() } else { source };
+            shell.fs.copy_file(&shell.context(), &source, to, options).await?;
         }
         let Some(letters) = &self.preserve else { return Ok(()) };
         Ok(shell.preserve(is_bucket_root(from), to, preserved(&status, letters)).await?)
@@ -121,21 +127,4 @@ fn is_within(location: &ResolvedPath, ancestor: &ResolvedPath) -> bool {
         (_, ResolvedPath::Top) => true,
         _ => location == ancestor,
     }
-}
-
-async fn copy_file(shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath, options: Creation) -> Result<()> {
-    let mut writer = shell.fs.begin(&shell.context(), to, options).await?;
-    let (_, mut reader) = shell.fs.open(&shell.context(), from, 0, None).await?;
-    let length = reader.as_ref().map_or(0, |reader| reader.remaining());
-    let mut upload = shell.fs.admit(&shell.context(), to, options, Some(length)).await?;
-    while let Some(reader) = &mut reader
-        && let Some(bytes) = reader.next().await?
-    {
-        upload.write(&mut writer, bytes).await?;
-    }
-    writer.renew(&shell.context());
-    let written = writer.finish().await?;
-    let committed = shell.fs.finish(&shell.context(), to, options, written).await;
-    upload.finish(committed.as_ref().err());
-    Ok(committed?)
 }

@@ -13,6 +13,7 @@ mod find;
 mod globs;
 mod list;
 mod mode;
+mod mv;
 mod remove;
 mod snapshot;
 mod threads;
@@ -109,10 +110,14 @@ enum Command {
     },
     /// Copy files and directories
     ///
-    /// Either the sources or the destination can be local, as file:///PATH.
+    /// A copy has the headers, user metadata and tags of its source. If possible, it shares the source's blocks, and no
+    /// data is written. Either the sources or the destination can be local, as file:///PATH.
     #[command(override_usage = "ozone fs cp [OPTIONS] <SOURCE>... <DEST>")]
     Cp(copy::CopyArgs),
-    /// Move or rename files and directories within a bucket
+    /// Move or rename files and directories
+    ///
+    /// A move within a bucket is atomic. Between buckets, each file is copied with its metadata and permissions, and
+    /// then deleted unless it has changed. The command names each file that stays. To continue a move, run it again.
     #[command(override_usage = "ozone fs mv [OPTIONS] <SOURCE>... <DEST>")]
     Mv {
         /// Source paths or globs, then the destination, which must be a directory if there are several sources
@@ -240,6 +245,8 @@ struct FsShell {
     tmp_bucket: Option<String>,
     /// Whether the client's properties enable the trash.
     has_trash: bool,
+    /// Hashes the uploads.
+    md5_pool: ozone_md5::Pool,
 }
 
 impl FsShell {
@@ -376,7 +383,8 @@ impl Fs {
             };
             let fs = FileSystem::new(connection.client.clone(), Root::Volumes).with_umask(umask);
             let has_trash = cluster.properties.has_trash();
-            command.run(&FsShell { connection, fs, service_ids, default_fs, tmp_bucket, has_trash }).await
+            let md5_pool = ozone_md5::Pool::default();
+            command.run(&FsShell { connection, fs, service_ids, default_fs, tmp_bucket, has_trash, md5_pool }).await
         })
     }
 }
@@ -405,17 +413,7 @@ impl Command {
                 visit::matches(shell, &paths, async |path| transfer::checksum(shell, path).await).await
             }
             Self::Cp(copy) => copy.run(shell).await,
-            Self::Mv { paths } => {
-                let (from, to) = split_last(&paths);
-                let from = globs::expand(shell, from).await?;
-                visit::paths(&from, async |path| {
-                    let source = shell.resolve(path)?;
-                    let target = shell.resolve_destination(to, source.name(), from.len() > 1).await?;
-                    let renamed = shell.fs.rename(&shell.context(), &source, &target, false, 0).await;
-                    visit::blame_destination(to, renamed.map_err(Into::into))
-                })
-                .await
-            }
+            Self::Mv { paths } => mv::run(shell, &paths).await,
             Self::Rm(remove) => remove.run(shell).await,
             Self::Expunge { immediate, scope } => {
                 trash::expunge(shell, &shell.connection.user().await?, &scope, immediate).await?;

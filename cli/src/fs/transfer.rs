@@ -12,8 +12,7 @@ use clap::Args;
 use ozone_client::fs::Creation;
 use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::fs::path::ResolvedPath;
-use ozone_client::proto::om::v1::SetAttributes;
-use ozone_common::Error;
+use ozone_client::proto::om::v1::{ObjectMeta, SetAttributes};
 
 use super::list::for_each_entry;
 use super::threads::{Queue, Tuning};
@@ -21,7 +20,7 @@ use super::visit::{self, Failures};
 use super::{FsShell, address, globs, split_last};
 use crate::exit::Usage;
 use crate::render;
-use crate::sh::file::{BackgroundWriter, DownloadTarget, check_named_directory, read_ahead};
+use crate::sh::file::{BackgroundWriter, DownloadTarget, check_named_directory, write_hashed};
 
 // The arguments of `put` and `moveFromLocal`.
 #[derive(Args, Debug)]
@@ -76,28 +75,30 @@ pub async fn touch(shell: &FsShell, path: &str) -> Result<()> {
         bail!("`{path}`: Not a zero-length file");
     }
     address::require_file_name(path)?;
-    create_empty(shell, &location, true).await?;
-    Ok(())
+    create_empty(shell, &location, true).await
 }
 
 /// Creates an empty file in an existing directory.
-pub async fn create_empty(shell: &FsShell, location: &ResolvedPath, overwrite: bool) -> Result<(), Error> {
-    let writer = shell.fs.begin(&shell.context(), location, create_options(overwrite)).await?;
-    let written = writer.finish().await?;
-    shell.fs.finish(&shell.context(), location, create_options(overwrite), written).await
+pub async fn create_empty(shell: &FsShell, location: &ResolvedPath, overwrite: bool) -> Result<()> {
+    upload(shell, io::empty(), Path::new("/dev/null"), location, create_options(overwrite)).await
 }
 
-/// Uploads everything that `from` yields as one file.
-async fn upload(shell: &FsShell, from: impl io::Read + Send + 'static, to: &ResolvedPath, force: bool) -> Result<()> {
-    let mut writer = shell.fs.begin(&shell.context(), to, create_options(force)).await?;
-    let mut upload = shell.fs.admit(&shell.context(), to, create_options(force), None).await?;
-    let mut chunks = read_ahead(from);
-    while let Some(chunk) = chunks.recv().await {
-        upload.write(&mut writer, chunk?).await?;
-    }
+/// Uploads everything that `from`, the local file `name`, yields as one file.
+async fn upload(
+    shell: &FsShell,
+    from: impl io::Read + Send + 'static,
+    name: &Path,
+    to: &ResolvedPath,
+    options: Creation,
+) -> Result<()> {
+    let mut writer = shell.fs.begin(&shell.context(), to, options).await?;
+    let mut upload = shell.fs.admit(&shell.context(), to, options, None).await?;
+    let write = async |chunk| Ok(upload.write(&mut writer, chunk).await?);
+    let mut meta = ObjectMeta::default();
+    write_hashed(from, name, &shell.md5_pool, write).await?.describe(&mut meta);
     writer.renew(&shell.context());
     let written = writer.finish().await?;
-    let committed = shell.fs.finish(&shell.context(), to, create_options(force), written).await;
+    let committed = shell.fs.finish_with_meta(&shell.context(), to, options, written, meta).await;
     upload.finish(committed.as_ref().err());
     Ok(committed?)
 }
@@ -109,7 +110,8 @@ pub async fn put(shell: &FsShell, args: &PutArgs) -> Result<ExitCode> {
             let stored = match path {
                 "-" => {
                     address::require_file_name(to)?;
-                    upload(shell, io::stdin(), &shell.resolve_checked(to).await?, args.force).await
+                    let to = shell.resolve_checked(to).await?;
+                    upload(shell, io::stdin(), path.as_ref(), &to, create_options(args.force)).await
                 }
                 _ => put_one(shell, local(path), &destination(shell, local(path), args).await?, args, false).await,
             };
@@ -178,9 +180,8 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
         queue.run().await?;
     } else {
         let _turn = args.tuning.turn().await?;
-        upload(shell, File::open(from).with_context(error_context)?, to, args.force)
-            .await
-            .with_context(error_context)?;
+        let file = File::open(from).with_context(error_context)?;
+        upload(shell, file, from, to, create_options(args.force)).await.with_context(error_context)?;
     }
     if args.preserve {
         let to_ms = |seconds: i64, nanoseconds: i64| u64::try_from(seconds * 1000 + nanoseconds / 1_000_000).ok();

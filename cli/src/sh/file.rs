@@ -12,6 +12,8 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use ozone_common::env::{Rng, SystemRng};
 use ozone_common::telemetry::print_stderr;
+use ozone_s3::checksum::{Algorithm, Hasher};
+use ozone_s3::upload::DataDigests;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -20,6 +22,8 @@ use tokio::task::JoinHandle;
 const CHUNK_SIZE: u64 = 1 << 20;
 /// LIMIT: maximum number of chunks that are queued between the file and the network.
 const QUEUED_CHUNKS_MAX: usize = 4;
+/// The S3 checksum of an upload. Only this one survives an append to an encrypted file.
+const CHECKSUM: Algorithm = Algorithm::Crc32c;
 
 /// Reads `from` to its end on a separate thread, and returns the queue of chunks. An error is always the last item.
 pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Bytes>> {
@@ -39,6 +43,34 @@ pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Re
         }
     });
     receiver
+}
+
+/// Passes the chunks of the local file `name` to `write`, and returns the digests that S3 clients expect of an object.
+///
+/// `pool` hashes each chunk on another thread while it is written, together with those of concurrent uploads.
+///
+/// # Errors
+/// Returns the first error of `from` or `write`.
+pub async fn write_hashed(
+    from: impl Read + Send + 'static,
+    name: &Path,
+    pool: &ozone_md5::Pool,
+    mut write: impl AsyncFnMut(Bytes) -> Result<()>,
+) -> Result<DataDigests> {
+    let (mut md5, mut checksum) = (ozone_md5::Context::default(), Hasher::new(CHECKSUM));
+    let mut chunks = read_ahead(from);
+    while let Some(chunk) = chunks.recv().await {
+        let chunk = chunk.with_context(|| format!("cannot read `{}`", name.display()))?;
+        let hashing = pool.update(md5, vec![chunk.clone()]);
+        let writing = async {
+            checksum.update(&chunk);
+            write(chunk).await
+        };
+        let (hashed, written) = futures::future::join(hashing, writing).await;
+        written?;
+        md5 = hashed.context("the thread that computes the MD5 failed")?;
+    }
+    Ok(DataDigests { md5: md5.finish(), checksum: checksum.finish() })
 }
 
 /// A writer that runs on a separate thread.
@@ -297,6 +329,22 @@ mod tests {
         }
         assert!(chunks.recv().await.unwrap().is_err());
         assert!(chunks.recv().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn digests_cover_all_chunks() {
+        use md5::Digest;
+        for length in [0, 9, CHUNK_SIZE as u32, 2_500_001] {
+            let data: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
+            let mut written = Vec::new();
+            let write = async |chunk: Bytes| Ok(written.write_all(&chunk)?);
+            let from = io::Cursor::new(data.clone());
+            let digests = write_hashed(from, Path::new("-"), &ozone_md5::Pool::default(), write).await.unwrap();
+            let mut checksum = Hasher::new(CHECKSUM);
+            checksum.update(&data);
+            assert_eq!((digests.md5, digests.checksum), (md5::Md5::digest(&data).into(), checksum.finish()));
+            assert_eq!(written, data);
+        }
     }
 
     #[tokio::test]

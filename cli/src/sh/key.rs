@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use ozone_client::copy::{Inherit, inherited_meta};
 use ozone_client::proto::common::v1::LocatedBlock;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_common::id::{BlockId, DatanodeId};
 use ozone_common::name::KeyName;
-use ozone_s3::header::NOT_COPIED;
+use ozone_s3::checksum::describe_checksum;
 use serde::Serialize;
 
 use super::acl::{self, ObjectKind};
 use super::checksum::ChecksumArgs;
-use super::get::KeyDownload;
 use super::key_list::ListArgs;
 use super::put::{Destination, StoredKey};
 use super::replication::{ReplicationArgs, ReplicationConfig};
@@ -72,12 +72,16 @@ pub enum Command {
     /// Copy a key with its metadata and tags
     ///
     /// Give two key addresses (/VOLUME/BUCKET/FROM /VOLUME/BUCKET/TO), or a bucket and two key names in it
-    /// (/VOLUME/BUCKET FROM TO). The copy does not get the source's ACLs or object lock.
+    /// (/VOLUME/BUCKET FROM TO). The copy does not get the source's ACLs or object lock. If possible, it shares the
+    /// source's blocks, and no data is written.
     Cp {
         /// Source and destination addresses, or a bucket address followed by the source and destination key names
         #[arg(num_args = 2..=3, required = true, value_names = ["FROM", "TO"],
               value_parser = clap::value_parser!(std::ffi::OsString))]
         places: Vec<std::ffi::OsString>,
+        /// Write new data instead of sharing the source's blocks
+        #[arg(long)]
+        no_share: bool,
         #[command(flatten)]
         when: PreconditionArgs,
         #[command(flatten)]
@@ -193,7 +197,9 @@ impl Command {
                 let (bucket, key) = address.require_key()?;
                 with_om(cluster, &address, async |connection| get::cat(&connection, &bucket, key).await)
             }
-            Self::Cp { places, when, replication } => cp(cluster, output, &places, &when, replication),
+            Self::Cp { places, no_share, when, replication } => {
+                cp(cluster, output, &places, no_share, &when, replication)
+            }
             Self::Rewrite { key, replication } => rewrite(cluster, output, &key, replication),
             Self::Checksum(checksum) => checksum.run(cluster, output),
             Self::Info { key: address } => {
@@ -291,6 +297,7 @@ fn cp(
     cluster: &ClusterArgs,
     output: Output,
     arguments: &[std::ffi::OsString],
+    no_share: bool,
     preconditions: &PreconditionArgs,
     replication: ReplicationArgs,
 ) -> Result<()> {
@@ -305,25 +312,16 @@ fn cp(
     let (bucket, key) = to.require_key()?;
     let om = if from.om.is_some() { &from } else { &to };
     with_om(cluster, om, async |connection| {
-        let download = KeyDownload::new(&connection, &from_bucket, from_key).await?;
-        let name = render::name(&download.info.key);
-        let has_tags = !download.info.withheld.iter().any(|part| part == "tags");
-        anyhow::ensure!(has_tags, "cannot copy `{name}` with its tags: policies do not allow s3:GetObjectTagging");
-        let meta = copied_meta(download.info.meta.clone().unwrap_or_default());
+        let lookup = get::lookup_request(&from_bucket, from_key, true);
+        let source = connection.client.copy_source(&connection.context(), lookup).await?;
+        let source = if no_share { source.without_sharing() } else { source };
+        let meta = inherited_meta(source.info(), Inherit::ALL)?;
         let conditions = preconditions.conditions();
         let to = Destination { bucket, key: key.clone(), meta, conditions, replication };
         let name = to.to_string();
-        let stored = put::copy(&connection, download, to).await?;
+        let stored = put::copy(&connection, &source, to).await?;
         Ok(output.show(&StoredJson::from(&stored), || format_stored(&name, &stored))?)
     })
-}
-
-/// Returns the metadata that a copy inherits, which describes the data. As with S3's CopyObject, the copy does not get
-/// the source's ACL, lock, encryption, storage class or redirect.
-fn copied_meta(source: om::ObjectMeta) -> om::ObjectMeta {
-    let om::ObjectMeta { etag_md5, etag_parts, checksum, mut headers, user, tags, .. } = source;
-    headers.retain(|name, _| !NOT_COPIED.contains(&name.as_str()));
-    om::ObjectMeta { etag_md5, etag_parts, checksum, headers, user, tags, ..om::ObjectMeta::default() }
 }
 
 /// Parses the source and destination of a copy, from either of its two argument forms.
@@ -369,6 +367,7 @@ fn describe(bucket: &BucketAddress, info: &om::KeyInfo, found: &om::KeyFound) ->
         ("Modified", render::time(info.modified_ms)),
     ];
     pairs.extend(etag(&meta).map(|etag| ("ETag", etag)));
+    pairs.extend(meta.checksum.as_ref().and_then(describe_checksum).map(|checksum| ("Checksum", checksum)));
     if !info.parts.is_empty() {
         pairs.push(("Parts", info.parts.len().to_string()));
     }
@@ -455,6 +454,8 @@ impl<'a> KeyJson<'a> {
 struct KeyDetailsJson<'a> {
     #[serde(flatten)]
     listed: KeyJson<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checksum: Option<String>,
     metadata: std::collections::BTreeMap<String, String>,
     tags: std::collections::BTreeMap<String, String>,
     headers: std::collections::BTreeMap<String, String>,
@@ -476,6 +477,7 @@ impl<'a> KeyDetailsJson<'a> {
         let meta = info.meta.clone().unwrap_or_default();
         Self {
             listed: KeyJson::new(bucket, info),
+            checksum: meta.checksum.as_ref().and_then(describe_checksum),
             metadata: sorted(meta.user),
             tags: sorted(meta.tags),
             headers: sorted(meta.headers),

@@ -1,4 +1,4 @@
-//! `ozone sh key put` and `ozone sh key cp`: write the data to blocks, and then commit the key in one step.
+//! `ozone sh key put` and `ozone sh key cp`: store the data, and then commit the key in one step.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -6,13 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
-use ozone_client::upload::{Upload, Uploads};
+use ozone_client::upload::Uploads;
 use ozone_client::write::with_replication;
-use ozone_client::{CallContext, Client, KeyWriter};
 use ozone_common::name::KeyName;
 
-use super::file::read_ahead;
-use super::get::KeyDownload;
+use super::file::write_hashed;
 use super::replication::ReplicationArgs;
 use crate::apache::errors::Refusal;
 use crate::connect::Connection;
@@ -91,36 +89,44 @@ pub async fn put_file(connection: &Connection, path: &Path, to: Destination) -> 
     let source = Source::open(path)?;
     let expected = source.length();
     let label = format!("put {to}");
-    let mut put = Put::begin(connection, to, expected).await?;
+    let (bucket, mut request) = to.prepare(connection, expected.unwrap_or(0)).await?;
+    let (client, ctx) = (&connection.client, connection.context());
+    let commit = om::authorize::Op::CommitKey(request.clone());
+    let mut upload = Uploads::default().begin(client, &ctx, commit, expected).await?;
+    let mut writer = client.writer(&ctx, &bucket, expected)?;
     let progress = Progress::bytes(label, expected);
-    let mut chunks = read_ahead(source.into_read());
-    while let Some(chunk) = chunks.recv().await {
-        let chunk = chunk.with_context(|| format!("cannot read `{}`", path.display()))?;
-        let length = chunk.len() as u64;
-        put.upload.write(&mut put.writer, chunk).await?;
-        progress.add(length);
-    }
-    let length = put.writer.length();
+    let write = async |chunk| {
+        upload.write(&mut writer, chunk).await?;
+        progress.set(writer.length());
+        Ok(())
+    };
+    let digests = write_hashed(source.into_read(), path, &ozone_md5::Pool::default(), write).await?;
+    digests.describe(request.meta.get_or_insert_default());
+
+    let length = writer.length();
     if let Some(expected) = expected.filter(|expected| *expected != length) {
         bail!("`{}` changed during the upload: expected {expected} bytes, read {length}", path.display());
     }
-    put.commit(connection).await
+    check_data_fits_name(&request.key, length)?;
+    writer.renew(&ctx.renewed(connection.timeout()));
+    let (request, _hold) = writer.finish().await?.into_commit(request);
+    let committed = client.commit_key(&ctx.renewed(connection.timeout()), request).await;
+    upload.finish(committed.as_ref().err());
+    Ok(StoredKey { length, generation: committed?.generation })
 }
 
-/// Copies the data of an open download to another key.
+/// Copies an object to another key.
 ///
 /// # Errors
 /// Returns the cluster's errors.
-pub async fn copy(connection: &Connection, mut from: KeyDownload, to: Destination) -> Result<StoredKey> {
+pub async fn copy(connection: &Connection, from: &ozone_client::copy::Source, to: Destination) -> Result<StoredKey> {
+    let length = from.info().length;
     let label = format!("cp {to}");
-    let mut put = Put::begin(connection, to, Some(from.length())).await?;
-    let progress = Progress::bytes(label, Some(from.length()));
-    while let Some(bytes) = from.next().await? {
-        let length = bytes.len() as u64;
-        put.upload.write(&mut put.writer, bytes).await?;
-        progress.add(length);
-    }
-    put.commit(connection).await
+    let (bucket, request) = to.prepare(connection, length).await?;
+    let progress = Progress::bytes(label, Some(length));
+    let ctx = connection.context();
+    let committed = connection.client.copy_key(&ctx, from, &bucket, request, |done| progress.add(done)).await?;
+    Ok(StoredKey { length, generation: committed.generation })
 }
 
 /// Refuses to store `length` bytes under a key that ends in `/`, which names a directory. An empty key is its marker.
@@ -137,47 +143,24 @@ pub fn names_directory(key: &[u8]) -> Usage {
     Usage(format!("`{}` names a directory; add the name of the file", crate::render::name(key)))
 }
 
-/// A key that is being written.
-struct Put {
-    ctx: CallContext,
-    request: om::CommitKey,
-    upload: Upload<Client>,
-    writer: KeyWriter,
-}
-
-impl Put {
-    /// Checks that the OM would accept `length` bytes, and opens the writer.
-    async fn begin(connection: &Connection, to: Destination, length: Option<u64>) -> Result<Self> {
-        check_data_fits_name(to.key.as_bytes(), length.unwrap_or(0))?;
-        let client = &connection.client;
-        let ctx = connection.context();
-        let lookup = client.info_bucket(&ctx, om::InfoBucket { address: Some(to.bucket.clone()) });
-        let info = client.before_write(&ctx, (&to.bucket, to.key.as_bytes()), lookup).await?;
-        let requested = to.replication.in_bucket(info.replication.parse()?)?;
+impl Destination {
+    /// Returns the properties with which to write `length` bytes, and the commit without its data.
+    async fn prepare(self, connection: &Connection, length: u64) -> Result<(om::BucketInfo, om::CommitKey)> {
+        check_data_fits_name(self.key.as_bytes(), length)?;
+        let (client, ctx) = (&connection.client, connection.context());
+        let lookup = client.info_bucket(&ctx, om::InfoBucket { address: Some(self.bucket.clone()) });
+        let info = client.before_write(&ctx, (&self.bucket, self.key.as_bytes()), lookup).await?;
+        let requested = self.replication.in_bucket(info.replication.parse()?)?;
         let replication = requested.map(|replication| replication.to_string()).unwrap_or_default();
         let request = om::CommitKey {
-            bucket: Some(to.bucket),
-            key: to.key.to_shared(),
-            meta: Some(om::ObjectMeta { replication, ..to.meta }),
-            conditions: to.conditions,
+            bucket: Some(self.bucket),
+            key: self.key.to_shared(),
+            meta: Some(om::ObjectMeta { replication, ..self.meta }),
+            conditions: self.conditions,
             bucket_id: info.id,
             ..Default::default()
         };
-        let commit = om::authorize::Op::CommitKey(request.clone());
-        let upload = Uploads::default().begin(client, &ctx, commit, length).await?;
-        let writer = client.writer(&ctx, &with_replication(info, requested), length)?;
-        Ok(Self { ctx, request, upload, writer })
-    }
-
-    async fn commit(mut self, connection: &Connection) -> Result<StoredKey> {
-        check_data_fits_name(&self.request.key, self.writer.length())?;
-        self.writer.renew(&self.ctx.renewed(connection.timeout()));
-        let written = self.writer.finish().await?;
-        let length = written.length;
-        let (request, _hold) = written.into_commit(self.request);
-        let committed = connection.client.commit_key(&self.ctx.renewed(connection.timeout()), request).await;
-        self.upload.finish(committed.as_ref().err());
-        Ok(StoredKey { length, generation: committed?.generation })
+        Ok((with_replication(info, requested), request))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Entity tags (ETags). An ETag is the MD5 of an object's data, or the MD5 of its parts' MD5s followed by the number of
-//! parts. A key that was not written through S3 has no MD5, so its ETag is the generation of its data.
+//! parts. If its writer computed no MD5, the ETag of a key is the generation of its data.
 
 use ozone_proto::om::v1 as om;
 
 /// A parsed entity tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ETag {
-    /// The ETag of an object or part that was written through S3.
+    /// The ETag of an object or part whose writer computed its MD5.
     Md5 {
         /// The MD5 of the data, or of the parts' MD5s.
         md5: [u8; 16],

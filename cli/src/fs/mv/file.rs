@@ -1,0 +1,133 @@
+//! Moves one file to another bucket.
+//!
+//! ORDER: the source is deleted last, and only if it is the closed file that was copied. A copy is never deleted or
+//! replaced, even after a failure, because another mover may have deleted its source meanwhile.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use ozone_client::KeyReader;
+use ozone_client::copy::{Inherit, inherited_meta};
+use ozone_client::proto::common::v1::Durability;
+use ozone_client::proto::om::v1 as om;
+use ozone_common::{Error, ErrorCode};
+
+use super::Move;
+
+const CHANGED: &str = "it was changed or opened during the move";
+
+impl Move<'_> {
+    /// Moves a file, or finishes the move of a file that an earlier command has copied.
+    pub async fn move_file(&self) -> Result<()> {
+        let Self { shell, from, to, info, .. } = self;
+        self.check_movable()?;
+        let mode = self.mode()?;
+        shell.fs.check_removable(&shell.context(), &from.resolved(), true).await?;
+        let copy = match to.info(shell).await {
+            Ok(existing) => {
+                let exists = Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists, and is not its copy"));
+                ensure!(self.is_copied_to(&existing).await?, exists);
+                existing
+            }
+            // A user who may only write cannot tell whether the name is free, but the commit checks that too.
+            Err(Error { code: ErrorCode::KeyNotFound | ErrorCode::PermissionDenied, .. }) => {
+                let generation = self.copy(mode).await?.generation;
+                let copy = to.info(shell).await.with_context(|| format!("cannot check its copy `{to}`"))?;
+                ensure!(copy.generation == generation, "`{to}` was replaced during the move");
+                copy
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let finish = async {
+            self.keep_attributes(copy, mode).await?;
+            // A change of metadata keeps the generation, so the delete would not notice it.
+            let now = from.info(shell).await?;
+            let is_same = (&now.meta, &now.attributes, &now.owner) == (&info.meta, &info.attributes, &info.owner);
+            ensure!(is_same, CHANGED);
+            anyhow::Ok(from.delete(shell, info.generation).await?)
+        };
+        finish.await.with_context(|| format!("its copy `{to}` remains"))
+    }
+
+    fn check_movable(&self) -> Result<()> {
+        ensure!(self.info.lease == 0, "it is open for writing");
+        let meta = self.info.meta.as_ref();
+        let lock = meta.and_then(|meta| meta.lock).unwrap_or_default();
+        let is_retained = u64::try_from(jiff::Timestamp::now().as_millisecond()).is_ok_and(|now| now < lock.until_ms);
+        ensure!(!is_retained && !lock.held(), "it has a retention or a legal hold");
+        ensure!(
+            self.route.target.is_encrypted || meta.is_none_or(|meta| meta.encryption.is_none()),
+            "it is encrypted, and the destination has no default encryption; to decrypt it, use -cp and -rm"
+        );
+        Ok(())
+    }
+
+    /// Commits the copy, unless the destination exists.
+    async fn copy(&self, mode: Option<u32>) -> Result<om::KeyCommitted, Error> {
+        let Self { shell, route, from, to, info, .. } = self;
+        let source = shell.fs.copy_source(&shell.context(), &from.resolved()).await?;
+        if source.info().generation != info.generation {
+            return Err(Error::new(ErrorCode::KeyChanged, CHANGED));
+        }
+        let request = om::CommitKey {
+            bucket: Some(to.bucket.clone()),
+            key: to.path.clone(),
+            meta: Some(inherited_meta(source.info(), Inherit::ALL)?),
+            conditions: Some(om::Conditions { if_absent: true, ..om::Conditions::default() }),
+            attributes: self.initial_attributes(mode),
+            bucket_id: route.target.id,
+            ..om::CommitKey::default()
+        };
+        let mut bucket = route.target.clone();
+        if route.source.durability() != Durability::Memory {
+            // Data that is on disks must not be only in memory when its source is deleted.
+            bucket.set_durability(Durability::Disk);
+        }
+        shell.connection.client.copy_key(&shell.context(), &source, &bucket, request, drop).await
+    }
+
+    /// Returns whether `existing`, which is at the destination, is a later file with the same metadata and data.
+    ///
+    /// Of two equal files, only the earlier one can thus be deleted, whichever moves run at the same time.
+    async fn is_copied_to(&self, existing: &om::KeyInfo) -> Result<bool> {
+        let Self { shell, from, to, info, .. } = self;
+        if existing.is_directory
+            || existing.lease != 0
+            || existing.generation <= info.generation
+            || existing.length != info.length
+            || !has_same_metadata(existing, info)?
+        {
+            return Ok(false);
+        }
+        // Writers assert their digests, so only the data proves that the files are equal.
+        let (source, mut source_data) = shell.fs.open(&shell.context(), &from.resolved(), 0, None).await?;
+        let (copy, mut copy_data) = shell.fs.open(&shell.context(), &to.resolved(), 0, None).await?;
+        if (source.generation, copy.generation) != (info.generation, existing.generation) {
+            return Ok(false);
+        }
+        let (mut left, mut right, mut compared) = (Bytes::new(), Bytes::new(), 0);
+        while compared < info.length {
+            refill(&mut left, &mut source_data).await?;
+            refill(&mut right, &mut copy_data).await?;
+            let length = left.len().min(right.len());
+            if length == 0 || left.split_to(length) != right.split_to(length) {
+                return Ok(false);
+            }
+            compared += length as u64;
+        }
+        Ok(true)
+    }
+}
+
+/// Returns whether two entries have the same headers, user metadata and tags.
+pub fn has_same_metadata(first: &om::KeyInfo, second: &om::KeyInfo) -> Result<bool, Error> {
+    let metadata = |info| inherited_meta(info, Inherit::ALL).map(|meta| (meta.headers, meta.user, meta.tags));
+    Ok(metadata(first)? == metadata(second)?)
+}
+
+/// Reads the next chunk into `buffer` if that is empty.
+async fn refill(buffer: &mut Bytes, reader: &mut Option<KeyReader>) -> Result<(), Error> {
+    if let Some(reader) = reader.as_mut().filter(|_| buffer.is_empty()) {
+        *buffer = reader.next().await?.unwrap_or_default();
+    }
+    Ok(())
+}
