@@ -4,6 +4,7 @@
 //! an unfinished tree has the extended attribute [`UNFINISHED`], by which the next command recognizes it.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::process::ExitCode;
 
@@ -16,6 +17,7 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::name::split_snapshot;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use tokio::sync::Semaphore;
 
@@ -25,6 +27,7 @@ use super::{Location, Move, Route};
 use crate::fs::FsShell;
 use crate::fs::list::for_each_entry;
 use crate::fs::visit::Failures;
+use crate::render;
 
 /// LIMIT: the number of files that move at once, and of the directories that move beside another one of their parent.
 const CONCURRENCY: usize = 16;
@@ -40,10 +43,25 @@ pub async fn move_all(shell: &FsShell, sources: &[String], to: &str) -> Result<E
         files: Semaphore::new(CONCURRENCY),
         directories: Semaphore::new(CONCURRENCY),
     };
-    let move_source = async |path: &String| mover.record(path, mover.move_source(path, to, sources.len() > 1).await);
-    let moves = stream::iter(sources).map(move_source).buffer_unordered(CONCURRENCY);
-    moves.try_for_each(async |_| Ok(())).await?;
+    let pending = Pending(RefCell::new(sources.iter().map(String::as_str).collect()));
+    let move_source = async |path: &String| {
+        mover.record(path, mover.move_source(path, to, sources.len() > 1).await)?;
+        pending.0.borrow_mut().remove(path.as_str());
+        anyhow::Ok(())
+    };
+    stream::iter(sources).map(move_source).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok(mover.failures.borrow().exit_code())
+}
+
+/// The sources that have no outcome yet. They are named if the command is interrupted or loses its cluster.
+struct Pending<'a>(RefCell<BTreeSet<&'a str>>);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        for path in self.0.get_mut().iter().map(|path| render::name(path.as_bytes())) {
+            print_stderr(format_args!("ozone: the move of `{path}` is unfinished; run the command again"));
+        }
+    }
 }
 
 struct Mover<'a> {
