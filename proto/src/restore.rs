@@ -1,6 +1,18 @@
 //! Methods of the messages of a restore that the OM and its clients share.
 
-use crate::om::v1::{RestoreAction, RestoreCounts, RestorePath, RestoreSource, RestoreState, RestoreStatus};
+use crate::om::v1::{
+    BucketAddress, OtherBucket, RestoreAction, RestoreCounts, RestorePath, RestoreSource, RestoreState, RestoreStatus,
+    StartRestore,
+};
+
+impl StartRestore {
+    /// Returns the request with its snapshot or its time taken from `bucket`.
+    #[must_use]
+    pub fn with_other_bucket(self, bucket: BucketAddress) -> Self {
+        let other = OtherBucket { bucket: Some(bucket), snapshot: self.snapshot, as_of_ms: self.as_of_ms };
+        Self { other_bucket: Some(other), snapshot: String::new(), as_of_ms: 0, ..self }
+    }
+}
 
 impl RestoreCounts {
     /// Returns the number of changes.

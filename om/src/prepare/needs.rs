@@ -49,16 +49,15 @@ pub fn unless_volume(address: &Option<om::BucketAddress>) -> Result<Option<Needs
     address.as_ref().is_none_or(|address| !address.bucket.is_empty()).then(|| bucket(address)).transpose()
 }
 
-/// Returns the actions that compare the paths of a restore with their past.
+/// Returns the actions that compare the paths of a restore with their past. Its handler checks another bucket's.
 pub fn restore(request: &om::StartRestore) -> Result<Needs, Error> {
     let whole = [om::RestorePath::default()];
     let paths = if request.paths.is_empty() { &whole[..] } else { &request.paths };
     Ok(paths.iter().fold(bucket(&request.bucket)?, |needs, path| {
-        needs.grant(Action::ListBucket, Target::Changes(path.path.clone())).grant_if(
-            !path.to.is_empty(),
-            Action::ListBucket,
-            || Target::Changes(path.to.clone()),
-        )
+        let has_own_source = !path.to.is_empty() && request.other_bucket.is_none();
+        needs
+            .grant_if(has_own_source, Action::ListBucket, || Target::Changes(path.path.clone()))
+            .grant(Action::ListBucket, Target::Changes(path.target().clone()))
     }))
 }
 

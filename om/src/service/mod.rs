@@ -81,6 +81,8 @@ mod restore;
 #[cfg(test)]
 mod restore_modes_test;
 #[cfg(test)]
+mod restore_other_bucket_test;
+#[cfg(test)]
 mod restore_test;
 #[cfg(test)]
 mod restriction_test;

@@ -512,10 +512,14 @@ async fn the_owner_cannot_get_around_the_policies() {
     assert_eq!(refused.unwrap_err().code, ErrorCode::PreconditionFailed);
 
     let paths = vec![om::RestorePath { path: bytes("data/"), to: bytes("open/copy/"), ..Default::default() }];
-    let restore = Some(om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, ..Default::default() });
-    let plan = bound.lake.run("alice", Op::PlanRestore(om::PlanRestore { restore, ..Default::default() })).await;
-    let plan = format!("{:?}", plan.unwrap());
-    assert!(plan.contains("open/copy/b") && plan.contains("Ranger") && !plan.contains("pay"), "{plan}");
+    let within = om::StartRestore { bucket: lake(), snapshot: "s".into(), paths, ..Default::default() };
+    let across = om::StartRestore { bucket: super::policy_test::at("s3v", "pond"), ..within.clone() };
+    bound.lake.create(across.bucket.clone(), None).await;
+    for restore in [within, across.with_other_bucket(lake().unwrap())].map(Some) {
+        let plan = bound.lake.run("alice", Op::PlanRestore(om::PlanRestore { restore, ..Default::default() })).await;
+        let plan = format!("{:?}", plan.unwrap());
+        assert!(plan.contains("open/copy/b") && plan.contains("Ranger") && !plan.contains("pay"), "{plan}");
+    }
 
     let id = crate::core::find_bucket(
         &bound.lake.0.om.shared.log.view(),

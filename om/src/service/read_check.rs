@@ -66,11 +66,22 @@ impl CallerRights {
         action: ServiceAction,
         key: &str,
     ) -> Result<(), CoreError> {
+        self.check_key_in((view, 0), scope, action, key)
+    }
+
+    /// Like [`Self::check_key`], for rows that include the uncommitted ones of the leader's `term`, unless that is 0.
+    pub fn check_key_in(
+        &self,
+        (view, term): (&NamespaceView<'_>, u64),
+        scope: Scope,
+        action: ServiceAction,
+        key: &str,
+    ) -> Result<(), CoreError> {
         let reach = match &scope {
             Scope::Bucket(address) => vec![RequiredAccess::to_reach(address.clone())],
             Scope::Volume(..) => Vec::new(),
         };
-        access::policy::check_key(view, (&self.subject_in(view, &reach)?, &self.buckets), scope, action, key)
+        access::policy::check_key((view, term), (&self.subject_in(view, &reach)?, &self.buckets), scope, action, key)
     }
 
     /// Returns a check of `required` and of `needs`, for whoever the caller is in the target's tenant.

@@ -243,8 +243,18 @@ async fn the_permissions_of_others_do_not_admit_a_tenants_user_outside_the_tenan
     test.run("root", [set("", 0o755, Some("user:acme$tom:--x,group::r-x"))]).await;
     test.run(TOM, [put("s3v/files", "home/tom")]).await;
     test.refuse(TOM, [put("s3v/files", "tmp/tom"), status("s3v/files", "tmp/a")]).await;
+    // Neither does a restore into a bucket of the tenant.
+    let own = om::CreateBucket { layout: "FILE_SYSTEM_OPTIMIZED".into(), owner: TOM.into(), ..create("acme/own") };
+    let snapshot = om::CreateSnapshot { bucket: at("s3v/files"), name: "s".into() };
+    test.run("root", [Op::CreateBucket(own), Op::CreateSnapshot(snapshot)]).await;
+    let restore = |path: &'static str| {
+        let paths = vec![om::RestorePath { path: path.into(), ..Default::default() }];
+        let request = om::StartRestore { bucket: at("acme/own"), snapshot: "s".into(), paths, ..Default::default() };
+        Op::StartRestore(request.with_other_bucket(at("s3v/files").unwrap()))
+    };
+    test.refuse(TOM, [restore("tmp/a")]).await;
     test.run("root", [share("s3v/files", TOM)]).await;
-    test.run(TOM, everything("tmp/tom")).await;
+    test.run(TOM, everything("tmp/tom").into_iter().chain([restore("tmp/a")])).await;
 }
 
 #[tokio::test]

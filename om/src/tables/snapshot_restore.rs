@@ -21,7 +21,7 @@ pub const PROGRESS: Table = Table("restore_progress");
 /// The table of the changes that they have skipped.
 pub const SKIPPED: Table = Table("restore_skipped");
 
-/// What a restore does, and for whom. Tags 1–15 in use.
+/// What a restore does, and for whom. Tags 1–16 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreRow {
     /// The resolved paths.
@@ -70,9 +70,12 @@ pub struct RestoreRow {
     /// Whether the restore fails if its check finds a change to skip. Absent before layout version 5.
     #[prost(bool, tag = "15")]
     pub requires_all: bool,
+    /// The ID of the bucket that `source` names; 0 = the source is in the restore's bucket. Since layout version 5.
+    #[prost(uint64, tag = "16")]
+    pub source_bucket: u64,
 }
 
-/// What a dry run has compared. Its client passes it to the start. Tags 1–6 in use.
+/// What a dry run has compared. Its client passes it to the start. Tags 1–7 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Confirmation {
     /// The bucket's ID.
@@ -93,6 +96,9 @@ pub struct Confirmation {
     /// The requested time, which is later than that of the versions if it was in the future.
     #[prost(uint64, tag = "6")]
     pub requested_ms: u64,
+    /// As in [`RestoreRow`].
+    #[prost(uint64, tag = "7")]
+    pub source_bucket: u64,
 }
 
 /// A pass of a restore over its paths.

@@ -61,7 +61,7 @@ impl<'a> Matcher<'a> {
         let field = |name| record.fields.iter().find(|field| field.name == name).map_or("", |field| &field.value);
         let op = field("op");
         // Release 0.3.0 did not record whether a restore's path was a prefix.
-        let is_prefix = op == "START_RESTORE" && (*is_of_0_3 || field("change") == PREFIX_RESTORE);
+        let is_prefix = op == "START_RESTORE" && (*is_of_0_3 || field("change").starts_with(PREFIX_RESTORE));
         let concerns = |wanted: &String| {
             let is_related = |path: &str| {
                 let is_batch = BATCH_OPERATIONS.contains(&op) && split_bucket(path).1.is_empty();

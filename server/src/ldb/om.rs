@@ -61,7 +61,7 @@ rows! {
     period::HistoryRow { complete_from_ms records is_trimmed is_upgraded }
     period::ErasRow { eras }
     period::Era { from_ms offset_ms is_lost }
-    snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c requested_ms }
+    snapshot_restore::Confirmation { bucket sequence snapshot versions_as_of_ms root_crc32c requested_ms source_bucket }
     key::AttributesRow { mode group accessed_ms extended block_size crc_format storage_policy erasure_coding replicas }
     CrcFormat { is_crc32 chunk_size }
     key::ExtendedRow { name; text value }
@@ -97,14 +97,14 @@ rows! {
     schedule::Slot { period snapshot }
     snapshot_restore::RestoreRow {
         paths source snapshot directory directory_length author always_checks_acls new_owner started_ms is_indexed
-        origin history_ms confirmed has_properties requires_all
+        origin history_ms confirmed has_properties requires_all source_bucket
     }
     snapshot_restore::ProgressRow { state pass position steps planned done skipped ended_ms error snapshot user }
     snapshot_restore::Position { index stage; text name }
     snapshot_restore::Tally { counts bucket directories quotas }
     snapshot_restore::Growth { names bytes }
     RestorePath { keep_new overwrite is_prefix; text path to }
-    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone may_lack_quotas }
+    RestoreSource { snapshot snapshot_created_ms versions_as_of_ms history_gap undone may_lack_quotas bucket }
     RestoreCounts { created replaced updated renamed deleted bytes }
     RestoreChange { action length cause; text path from }
     copied::CopiedRow { copies block_bytes }

@@ -62,7 +62,7 @@ pub(crate) use self::mode::{EXECUTE, Inode, READ, WRITE};
 use self::policy::Outcome;
 pub use self::policy::Policies;
 pub use self::posix::Operation;
-pub(crate) use self::posix::{Permissions, hide_attributes};
+pub(crate) use self::posix::{Permissions, USER_NAMESPACE, hide_attributes};
 use self::ranger::Ranger;
 pub use self::ranger::RangerCall;
 pub use self::required::RequiredAccess;

@@ -25,7 +25,7 @@ use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 
 /// The only namespace of extended attributes that users other than superusers may use.
-const USER_NAMESPACE: &str = "user.";
+pub(crate) const USER_NAMESPACE: &str = "user.";
 
 /// An operation on a path. Unless stated otherwise, it also requires execute permission on each ancestor.
 #[derive(Clone, PartialEq, Eq, Debug)]

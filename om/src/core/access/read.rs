@@ -19,10 +19,10 @@ use crate::tables::key::KeyRow;
 /// and from a given version, and a function that removes it and returns whether it was there.
 type Part = (&'static str, [Action; 2], fn(&mut om::ObjectMeta) -> bool);
 
+const READ_TAGS: [Action; 2] = [Action::GetObjectTagging, Action::GetObjectVersionTagging];
+
 const PARTS: [Part; 4] = [
-    ("tags", [Action::GetObjectTagging, Action::GetObjectVersionTagging], |meta| {
-        !std::mem::take(&mut meta.tags).is_empty()
-    }),
+    ("tags", READ_TAGS, |meta| !std::mem::take(&mut meta.tags).is_empty()),
     ("ACL", [Action::GetObjectAcl, Action::GetObjectVersionAcl], |meta| meta.acl.take().is_some()),
     ("retention", [Action::GetObjectRetention; 2], |meta| {
         meta.lock.as_mut().is_some_and(|lock| {
@@ -75,7 +75,7 @@ impl Allowed<'_> {
             return Ok(true);
         }
         let listing = (Action::ListBucket, Target::Listing(Bytes::copy_from_slice(path), Bytes::new()));
-        self.caller.policies.covers(view, &listing, || Ok(!self.caller.is_allowed_by_policy()))
+        self.caller.policies.covers(view, 0, &listing, || Ok(!self.caller.is_allowed_by_policy()))
     }
 }
 
@@ -85,13 +85,36 @@ impl Caller {
         &self,
         view: &NamespaceView<'_>,
         settings: &Settings,
-        (address, key, version): (&Address, &KeyName, Option<&VersionId>),
+        object: (&Address, &KeyName, Option<&VersionId>),
         info: &mut om::KeyInfo,
     ) -> Result<(), CoreError> {
         let has_parts = |meta: &&mut om::ObjectMeta| !meta.tags.is_empty() || meta.acl.is_some() || meta.lock.is_some();
         let Some(meta) = info.meta.as_mut().filter(has_parts).filter(|_| !self.policies.are_at_gateway()) else {
             return Ok(());
         };
+        for (name, actions, remove) in PARTS {
+            if !self.may_read_part((view, settings, 0), object, actions)? && remove(meta) {
+                info.withheld.push(name.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the caller's allowed lookup of an object includes its tags.
+    pub(crate) fn may_read_tags(
+        &self,
+        context: (&NamespaceView<'_>, &Settings, u64),
+        object: (&Address, &KeyName, Option<&VersionId>),
+    ) -> Result<bool, CoreError> {
+        self.may_read_part(context, object, READ_TAGS)
+    }
+
+    fn may_read_part(
+        &self,
+        (view, settings, term): (&NamespaceView<'_>, &Settings, u64),
+        (address, key, version): (&Address, &KeyName, Option<&VersionId>),
+        actions: [Action; 2],
+    ) -> Result<bool, CoreError> {
         let reads_without_policy = || {
             let required =
                 RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version.cloned()), Right::Read);
@@ -102,12 +125,6 @@ impl Caller {
             }
         };
         let target = Target::Key(key.to_shared(), version.map(ToString::to_string).unwrap_or_default());
-        for (name, actions, remove) in PARTS {
-            let need = (actions[usize::from(version.is_some())], target.clone());
-            if !self.policies.covers(view, &need, reads_without_policy)? && remove(meta) {
-                info.withheld.push(name.to_owned());
-            }
-        }
-        Ok(())
+        self.policies.covers(view, term, &(actions[usize::from(version.is_some())], target), reads_without_policy)
     }
 }

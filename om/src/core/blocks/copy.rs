@@ -73,12 +73,17 @@ impl<'a> Storage<'a> {
     pub fn obstacle(&self, source: &Self) -> Option<&'static str> {
         if self.replication != source.replication {
             Some("it has another replication")
-        } else if source.bucket.has_memory_durability() && !self.bucket.has_memory_durability() {
+        } else if is_less_durable(source.bucket, self.bucket) {
             Some("its bucket has the durability `memory`")
         } else {
             (self.is_encrypted != source.is_encrypted).then_some("only one of it and its copy is encrypted")
         }
     }
+}
+
+/// Returns whether the blocks of the bucket `source` may lack the durability that `target` promises.
+pub(crate) const fn is_less_durable(source: &BucketRow, target: &BucketRow) -> bool {
+    source.has_memory_durability() && !target.has_memory_durability()
 }
 
 /// Slices that are counted as owners, and that the command must store. Each has its length and its birth.
@@ -139,12 +144,11 @@ impl Tx<'_> {
         if let Some(obstacle) = storage.obstacle(&Storage::of(&bucket, &row)) {
             return Err(changed(obstacle).into());
         }
-        let mut slices = slices_in(self.view, BucketId(bucket.id), &row, range)?;
-        let is_named = |run: &[Slice]| run.iter().map(|slice| slice.block).eq(blocks.iter().copied());
-        let first =
-            slices.windows(blocks.len()).position(is_named).ok_or_else(|| changed("it has other blocks now"))?;
-        slices.truncate(first + blocks.len());
-        slices.drain(..first);
+        // A search for the whole run would take quadratic time in a source that repeats one block. Gaps do no harm,
+        // because blocks never change, and the caller may read them all.
+        let mut rest = slices_in(self.view, BucketId(bucket.id), &row, range)?.into_iter();
+        let named: Option<Vec<_>> = blocks.iter().map(|block| rest.find(|slice| slice.block == *block)).collect();
+        let mut slices = named.ok_or_else(|| changed("it has other blocks now"))?;
         self.add_copies(&mut slices, storage.replication)?;
         Ok(OwnedSlices { slices, has_fallback: row.content.has_fallback })
     }

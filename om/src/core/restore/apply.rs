@@ -10,10 +10,11 @@ use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::
 
 use super::change::{Base, Change, Kind, OPEN, is_unchanged, with_meta};
 use super::directory::{self, Applied};
+use super::other_bucket::{requested_attributes, set_ownership};
 use super::permitted::Permitted;
 use super::rights::{Checks, Rights};
 use super::sides::{Shape, Side, Sides};
-use super::{Restore, record, without_slash};
+use super::{Restore, record, tally, without_slash};
 use crate::core::CoreError;
 use crate::core::command::Rename;
 use crate::core::directories::inherit::NewEntry;
@@ -63,6 +64,11 @@ pub(super) fn step(tx: &mut Tx<'_>, Step { id, restore, user, number, change, ne
         return Ok(empty_response());
     }
     if let Some(change) = &change {
+        match restore.require_source(tx.view) {
+            // The next plan fails with this error.
+            Err(CoreError::Rejected(_)) => return Ok(empty_response()),
+            checked => checked?,
+        }
         let wire = change.to_wire();
         let context = (tx.view, tx.settings, tx.stamp.term);
         let checks = Checks { context, restore: &restore, user: user.as_deref(), change, ignores_modes: false };
@@ -112,6 +118,10 @@ fn apply_permitted(tx: &mut Tx<'_>, checks: Checks<'_>) -> Applied {
     let Permitted { change, caller, mut refusals } = checks.permitted()?;
     if let Some(caller) = caller {
         tx.caller = caller;
+    }
+    if let (Kind::Put { source, .. }, Some(user), Some(_)) = (&change.kind, checks.user, &checks.restore.other) {
+        // This records the share that lets her write, if one does. She must not own the directories on the way to it.
+        tx.authorize(&user.of(tx.view, &checks.put_request(&source.row, None))?.1, None)?;
     }
     refusals.add(Applier::new(tx, Checks { change: &change, ..checks })?.apply()?);
     Ok(refusals.0)
@@ -248,7 +258,7 @@ impl<'a, 't> Applier<'a, 't> {
                 directory: self.tx.next_directory_id().get(),
                 ..Identity::default()
             },
-            content: Content { restored_from: source.etag_generation(), ..Content::default() },
+            content: Content { restored_from: self.restore.directory_mark(source), ..Content::default() },
             ..KeyRow::default()
         };
         self.restore.restored(Base::New { row: &data, now_ms: self.tx.stamp.now_ms }, source)
@@ -258,7 +268,7 @@ impl<'a, 't> Applier<'a, 't> {
         let is_directory = source.row.is_directory();
         match self.current()? {
             // A client's new file, or an earlier path of the restore, has brought the same directory back.
-            Some(entry) if is_directory && entry.row.is_directory() => {
+            Some(entry) if is_directory && entry.row.is_directory() && self.restore.other.is_none() => {
                 let mut explicit = entry.row.clone();
                 explicit.identity.implicit = false;
                 if self.restore.changes_row(&explicit, &source.row) {
@@ -274,7 +284,14 @@ impl<'a, 't> Applier<'a, 't> {
             return self.put_file(source, &location, None).map(|()| None);
         }
         let mut row = self.new_directory(&source.row);
-        row.metadata.deletion = self.record_copy(source, &location)?;
+        if self.restore.other.is_some() {
+            let place = (&location.ancestors[..], &location.name[..]);
+            let new = self.tx.new_directory(&self.bucket, place, requested_attributes(&source.row))?.metadata;
+            set_ownership(&mut row, (new.owner, new.attributes));
+            row.metadata.acl = new.acl;
+        } else {
+            row.metadata.deletion = self.record_copy(source, &location)?;
+        }
         self.tx.create_entry(self.restore.bucket_id(), &location, &row)?;
         if !source.row.identity.implicit {
             self.tx.enqueue_directory_event(&self.bucket, EventType::Put, &self.key()?, &row)?;
@@ -291,11 +308,35 @@ impl<'a, 't> Applier<'a, 't> {
     }
 
     fn put_file(&mut self, source: &Side, location: &EntryLocation, old: Option<&KeyRow>) -> Result<(), CoreError> {
+        let is_copy = self.restore.other.is_some();
+        let row =
+            if is_copy { self.copied_row(&source.row, location, old) } else { self.restored_row(source, location) }?;
+        let (length, etag) = (row.object_length(), (row.content.etag_md5.clone(), row.content.etag_parts));
+        let put = if is_copy { Tx::put_key } else { Tx::put_version };
+        let committed = put(self.tx, &self.bucket, location, old, row)?;
+        self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)?;
+        Ok(())
+    }
+
+    /// Returns a new object from a file of another bucket, which [`Checks::permitted`] has just read again.
+    fn copied_row(&mut self, source: &KeyRow, to: &EntryLocation, old: Option<&KeyRow>) -> Result<KeyRow, CoreError> {
+        let (restore, bucket) = (self.restore, &self.bucket);
+        tally::check_space(self.tx.view, (&restore.address, bucket), source)?;
+        let data = self.tx.share_data((restore.source_id(), restore.bucket_id()), source)?;
+        let mut row = restore.restored(Base::New { row: &data, now_ms: self.tx.stamp.now_ms }, source);
+        row.set_target(key::replication_of(bucket.replication));
+        let (writer, requested) = ((self.tx.owner_for_new_row(bucket), None), requested_attributes(source));
+        set_ownership(&mut row, self.tx.ownership_of_object(bucket, &to.ancestors, old, writer, requested)?);
+        Ok(row)
+    }
+
+    /// Returns the row that brings back a file of the restore's own bucket.
+    fn restored_row(&mut self, source: &Side, location: &EntryLocation) -> Result<KeyRow, CoreError> {
         let restore = self.restore;
-        let stored = Sides { view: self.tx.view, restore, permissions: None }.reread(source)?;
+        let stored = Sides::unrestricted(self.tx.view, restore).reread(source)?.row;
         let now_ms = self.tx.stamp.now_ms;
         let meta = object_lock::with_default(&self.bucket, None, now_ms);
-        let mut data = self.tx.share_data(restore.bucket_id(), &stored)?;
+        let mut data = self.tx.share_data((restore.bucket_id(), restore.bucket_id()), &stored)?;
         data.metadata.meta = meta;
         self.tx.share_charge(restore.bucket_id(), &source.name, &stored)?;
         // Only `source` is limited to what the user may set.
@@ -306,12 +347,7 @@ impl<'a, 't> Applier<'a, 't> {
         stored.metadata.attributes = attributes;
         let stored = with_meta(stored, |meta| MetaRow { tags, s3_acl, lock, ..meta });
         let row = restore.restored(Base::New { row: &data, now_ms }, &stored);
-        let row =
-            KeyRow { metadata: Metadata { deletion: self.record_copy(source, location)?, ..row.metadata }, ..row };
-        let (length, etag) = (row.object_length(), (row.content.etag_md5.clone(), row.content.etag_parts));
-        let committed = self.tx.put_version(&self.bucket, location, old, row)?;
-        self.tx.enqueue_created_event(&self.bucket, EventType::Copy, &self.key()?, length, &committed, etag)?;
-        Ok(())
+        Ok(KeyRow { metadata: Metadata { deletion: self.record_copy(source, location)?, ..row.metadata }, ..row })
     }
 
     fn update(&mut self, source: &Side, before: &KeyRow) -> Applied {
@@ -374,7 +410,7 @@ impl<'a, 't> Applier<'a, 't> {
     fn own_directory(&self, source: &KeyRow, before: Option<&KeyRow>) -> Result<Entry, CoreError> {
         let is_own = |row: &KeyRow| match before {
             Some(before) => row.identity.generation == before.identity.generation,
-            None => row.content.restored_from == source.etag_generation(),
+            None => row.content.restored_from == self.restore.directory_mark(source),
         };
         self.current()?.filter(|entry| entry.row.is_subdirectory() && is_own(&entry.row)).ok_or_else(changed)
     }

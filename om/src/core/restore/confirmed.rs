@@ -9,13 +9,14 @@ use prost::Message;
 
 use super::changed::{self, Names};
 use super::moves::MovesBack;
-use super::sides::{Level, Pair, Shape, Sides, Top};
+use super::sides::{Level, Pair, Shape, Side, Sides, Top};
 use super::{Restore, without_slash};
 use crate::core::CoreError;
 use crate::core::directories::path::{Path, child_row_name, innermost};
 use crate::core::transaction::Tx;
 use crate::migrate::records_periods;
 use crate::tables::key::AttributesRow;
+use crate::tables::snapshot;
 use crate::tables::snapshot_restore::{Confirmation, RestoreRow};
 
 /// The cause for which a path is skipped.
@@ -35,6 +36,7 @@ impl Restore {
             versions_as_of_ms: self.row.source.versions_as_of_ms,
             root_crc32c: digest(self.bucket.root_attributes.as_ref()),
             requested_ms,
+            source_bucket: self.row.source_bucket,
         }
     }
 
@@ -68,6 +70,8 @@ pub(super) struct Since<'a> {
     dry_run: Confirmation,
     /// The names in the journal. A bucket that is restored from its versions may have none, but has their periods.
     names: Option<Arc<Names>>,
+    /// Whether the journal may lack changes, because no snapshot precedes the dry run.
+    lacks_journal: bool,
 }
 
 impl<'a> Since<'a> {
@@ -76,17 +80,30 @@ impl<'a> Since<'a> {
         let Some(dry_run) = sides.restore.row.confirmed else { return Ok(None) };
         let too_many =
             || Error::new(ErrorCode::TooLarge, "the bucket has had too many changes since the dry run; repeat it");
-        let names = match sides.restore.snapshot() {
-            Some(_) => Some(changed::since_dry_run(sides.view, sides.restore, dry_run.sequence)?.ok_or_else(too_many)?),
-            None => None,
+        let Sides { view, restore, .. } = sides;
+        let uses_periods = if restore.other.is_some() { restore.is_versioned() } else { restore.snapshot().is_none() };
+        let names = match uses_periods {
+            false => Some(changed::since_dry_run(view, restore, dry_run.sequence)?.ok_or_else(too_many)?),
+            true => None,
         };
-        Ok(Some(Self { sides, dry_run, names }))
+        let lacks_journal =
+            snapshot::latest_before(view, restore.bucket_id(), dry_run.sequence.saturating_add(1))? == 0;
+        Ok(Some(Self { sides, dry_run, names, lacks_journal }))
     }
 
     /// Returns whether the file or directory with this name in the table `key` was created, changed or removed.
     fn has_name(&self, name: &[u8]) -> Result<bool, CoreError> {
         let Some(names) = &self.names else { return self.sides.has_new_period(name, self.dry_run.sequence) };
-        Ok(match self.sides.restore.has_directories() {
+        let has_directories = self.sides.restore.has_directories();
+        // A row still shows when it was written or got its name. A conversion does neither.
+        if self.lacks_journal
+            && let Some(Side { row, .. }) =
+                self.sides.entry(if has_directories { without_slash(name) } else { name }, self.sides.before())?
+            && row.since() > self.dry_run.sequence.max(row.content.rewritten)
+        {
+            return Ok(true);
+        }
+        Ok(match has_directories {
             true => names.contains(without_slash(name)) || names.contains(&[without_slash(name), b"/"].concat()[..]),
             false => names.contains(name),
         })

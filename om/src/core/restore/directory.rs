@@ -12,41 +12,42 @@ use ozone_proto::om::v1 as om;
 use super::apply::CHANGED;
 use super::permitted::Refusals;
 use super::rights::Checks;
-use super::sides::{Side, Sides};
+use super::sides::{Side, Sides, State};
 use crate::core::CoreError;
 use crate::core::directories::path::Entry;
-use crate::core::snapshots::history::AsOf;
 use crate::core::transaction::Tx;
 use crate::tables::bucket::Layout;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::RestoreRow;
-use crate::tables::usage::UsageRow;
+use crate::tables::usage::{self, UsageRow};
 
 impl RestoreRow {
     /// Returns the source as users see it, in a bucket of this layout.
     pub(super) fn reported_source(&self, layout: Layout) -> om::RestoreSource {
         let is_directory_in_place =
             |it: &om::RestorePath| it.to.is_empty() && (it.path.is_empty() || it.path.ends_with(b"/"));
-        let has_directories = layout == Layout::FileSystemOptimized && self.paths.iter().any(is_directory_in_place);
+        let has_directories = layout == Layout::FileSystemOptimized
+            && self.source_bucket == 0
+            && self.paths.iter().any(is_directory_in_place);
         om::RestoreSource { may_lack_quotas: has_directories && !self.has_properties, ..self.source.clone() }
     }
 }
 
 impl Sides<'_> {
-    /// Returns an entry of the side `as_of`. A directory has all the fields that a row of the table `past` has.
-    pub fn complete(&self, side: &Side, as_of: AsOf) -> Result<Side, CoreError> {
-        let (bucket, mut side) = (self.restore.bucket_id(), side.clone());
+    /// Returns an entry of one side. A directory has all the fields that a row of the table `past` has.
+    pub fn complete(&self, side: &Side, state: State<'_>) -> Result<Side, CoreError> {
+        let (bucket, mut side) = (state.id(), side.clone());
         let Some(directory) = side.row.directory_id().filter(|_| side.row.metadata.properties.is_none()) else {
             return Ok(side);
         };
-        let is_current = match as_of {
+        let is_current = match state.as_of {
             None => true,
             Some(sequence) => key::get(self.view, bucket, &side.name)?.is_some_and(|row| row.since() <= sequence),
         };
         if is_current {
-            let used = self.usage(&side.row)?;
+            let used = usage::get(self.view, bucket, directory)?;
             side.row.metadata.entries_changed_ms = used.entries_changed_ms;
             side.row.metadata.child_count = used.child_count();
             side.row.metadata.properties = Some(Box::new(PropertiesRow::read(self.view, bucket, directory, &used)?));

@@ -14,6 +14,7 @@ mod confirmed;
 mod directory;
 mod modes;
 mod moves;
+mod other_bucket;
 mod permitted;
 pub(crate) mod plan;
 pub(crate) mod record;
@@ -30,6 +31,8 @@ mod attributes_test;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
+mod other_bucket_test;
+#[cfg(test)]
 mod paths_test;
 #[cfg(test)]
 mod restore_test;
@@ -43,8 +46,9 @@ mod trash_test;
 use ozone_common::Error;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_encryption::SSE_KMS;
-use ozone_proto::om::v1::om_response::Op;
+use ozone_proto::om::v1::{RestorePath, om_response::Op};
 
+use self::other_bucket::OtherBucket;
 pub(super) use self::record::{forget_all, reader_of};
 use super::CoreError;
 use super::command::Address;
@@ -87,14 +91,16 @@ pub(super) fn run(tx: &mut Tx<'_>, command: RestoreCommand) -> Result<Op, CoreEr
 /// A restore or a dry run, with the two states that it compares.
 #[derive(Debug)]
 struct Restore {
+    /// The bucket that the restore changes.
     address: Address,
     bucket: BucketRow,
+    other: Option<OtherBucket>,
     row: RestoreRow,
     /// The undo snapshot, or the current state for a dry run.
     before: AsOf,
     /// The last command whose changes the comparison looks for.
     until: u64,
-    /// The SSE-KMS key of the bucket's default encryption.
+    /// The SSE-KMS key of the default encryption in the source's bucket.
     kms_key: Option<String>,
 }
 
@@ -121,8 +127,14 @@ impl Restore {
         row.encryption().is_some_and(|it| it.is_added && it.kind == SSE_KMS && Some(&it.key) != self.kms_key.as_ref())
     }
 
-    const fn scope(&self) -> Scope {
-        Scope { bucket: self.bucket_id(), directory: DirectoryId(self.row.directory) }
+    /// Returns whether a path is restored to the place that it had.
+    fn is_in_place(&self, path: &RestorePath) -> bool {
+        self.other.is_none() && path.to.is_empty()
+    }
+
+    /// Returns the directory of the source's snapshot.
+    fn scope(&self) -> Scope {
+        Scope { bucket: self.source_id(), directory: DirectoryId(self.row.directory) }
     }
 }
 

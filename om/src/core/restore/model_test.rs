@@ -7,10 +7,11 @@ use ozone_common::ErrorCode;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_proto::om::v1::{self as om, RestoreState};
 
-use super::test_support::{Bucket, Contents, decode, encode, from, path};
+use super::test_support::{Bucket, Contents, Seen, at, decode, encode, from, path, second};
 use crate::core::command::{BucketChange, Command, Layout, RestoreCommand, Versioning};
 use crate::core::test_support::seeds;
-use crate::tables::{past, shared, snapshot, snapshot_restore, usage};
+use crate::tables::key::{self, KeyRow, MetaRow};
+use crate::tables::{copied, past, shared, snapshot, snapshot_restore, usage};
 
 fn random_path(bucket: &Bucket) -> String {
     // `a.` sorts between `a` and `a/`.
@@ -269,4 +270,126 @@ fn random_restores_bring_back_what_clients_saw() {
     }
     let om::RestoreCounts { created, replaced, updated, renamed, deleted, .. } = totals;
     assert!([created, replaced, updated, renamed, deleted, skipped].iter().all(|it| *it > 10), "{totals:?} {skipped}");
+}
+
+/// Returns what a restore into another bucket keeps of an entry.
+fn as_copied(seen: &Seen, has_time: bool) -> Seen {
+    let (from, mut row) = (&seen.metadata.metadata, KeyRow::default());
+    let MetaRow { headers, user, tags, .. } = from.meta.clone().unwrap_or_default();
+    row.identity.implicit = seen.metadata.identity.implicit;
+    // Only directories have properties. One that exists keeps its own metadata.
+    if from.properties.is_none() {
+        row.content = key::Content { replication: 0, ..seen.metadata.content.clone() };
+        row.metadata.meta = MetaRow { headers, user, tags, ..MetaRow::default() }.unless_empty();
+        row.metadata.content_type = from.content_type;
+        let extended = from.attributes.clone().unwrap_or_default().extended;
+        row.metadata.attributes = Some(key::AttributesRow { extended, ..Default::default() });
+        row.metadata.modified_ms = if has_time { from.modified_ms } else { 0 };
+    }
+    Seen { metadata: row, ..seen.clone() }
+}
+
+/// Restores one random path of `source` into the second bucket while clients change the first, and checks the result.
+fn restore_across(bucket: &mut Bucket, source: &Contents, request: om::StartRestore) -> om::RestoreCounts {
+    let is_tree = bucket.row().layout() == Layout::FileSystemOptimized;
+    let has_time = [at(), second()].map(|it| bucket.switch(it).row().versioning()) == [Versioning::Off; 2];
+    let top = if bucket.fixture.one_in(2) { String::new() } else { known_path(bucket, source) };
+    let to = if bucket.fixture.one_in(3) { random_path(bucket) } else { String::new() };
+    let paths = vec![om::RestorePath { to: encode(&to).into(), overwrite: true, ..path(&top) }];
+    let has_snapshots = request.as_of_ms == 0;
+    let request = om::StartRestore { paths, ..request }.with_other_bucket(at().to_wire());
+    let before = bucket.details();
+    let plan = match bucket.plan(&request) {
+        Ok(plan) => plan,
+        Err(error) => {
+            assert!(matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::NotADirectory), "{error}");
+            assert_eq!(bucket.start(&request), Err(error.code));
+            return om::RestoreCounts::default();
+        }
+    };
+    let id = bucket.start(&om::StartRestore { confirmation: plan.confirmation, ..request.clone() }).unwrap();
+    let status = finish_roughly(bucket, id, |bucket| {
+        change(bucket.switch(at()), 1, has_snapshots);
+        bucket.switch(second()).settle();
+    });
+    let context = format!("{status:?} after {:?}", plan.changes);
+    assert_eq!((status.state(), status.done), (RestoreState::Done, plan.counts), "{context}");
+
+    let (top, target) = (decode(&status.paths[0].path), decode(status.paths[0].target()));
+    let is_restored = |path: &str| is_under(path, &target, is_tree) && !path.is_empty();
+    let is_above = |path: &str| is_tree && path.ends_with('/') && target.starts_with(path) && path != target;
+    let without = |mut contents: Contents, is_left_out: &dyn Fn(&str) -> bool| {
+        contents.retain(|path, _| !is_left_out(path) && !is_above(path));
+        contents
+    };
+    bucket.settle();
+    let actual = bucket.details();
+    assert_same(&without(actual.clone(), &is_restored), &without(before.clone(), &is_restored), &context);
+    let expected = source.iter().filter(|(path, _)| is_under(path, &top, is_tree) && !path.is_empty());
+    let expected = expected.map(|(path, seen)| (path.replacen(&top, &target, 1), as_copied(seen, has_time)));
+    let restored = without(actual, &|path| !is_restored(path) || is_tree && top.is_empty() && path == target);
+    let copies = restored.iter().map(|(path, seen)| (path.clone(), as_copied(seen, has_time)));
+    assert_same(&copies.collect(), &expected.collect(), &context);
+    for path in restored.keys().filter(|path| !before.contains_key(*path)) {
+        let key::Metadata { owner, acl, meta, .. } = bucket.find(path).unwrap().metadata;
+        let s3_acl = meta.and_then(|meta| meta.s3_acl);
+        assert!(owner == "alice" && acl.is_empty() && s3_acl.is_none(), "`{path}` of `{owner}` in {context}");
+    }
+    let mut again = bucket.plan(&request).unwrap().changes;
+    again.retain(|change| is_tree || is_under(&decode(&change.path), &target, false));
+    assert_eq!(again, [], "a second restore has nothing to do after {context}");
+
+    if !status.undo_snapshot.is_empty() && bucket.fixture.one_in(3) {
+        assert_eq!(bucket.restore(&om::StartRestore { undo: id, ..Default::default() }).state(), RestoreState::Done);
+        let [undone, before] = [bucket.details(), before].map(|contents| without(contents, &|_| false));
+        assert_same(&undone, &before, &format!("the undo of {context}"));
+    }
+    status.done.unwrap()
+}
+
+#[test]
+fn random_restores_into_another_bucket_make_copies_that_outlive_their_source() {
+    let mut totals = [0; 3];
+    for seed in seeds(32) {
+        let layout = if seed % 2 == 0 { Layout::FileSystemOptimized } else { Layout::ObjectStore };
+        let mut bucket = Bucket::new(seed, layout);
+        bucket.add_second(layout);
+        let (has_snapshots, is_second_versioned) = (seed % 4 != 3, matches!(seed % 8, 5 | 7));
+        for (address, _) in [(at(), !has_snapshots), (second(), is_second_versioned)].into_iter().filter(|it| it.1) {
+            bucket.switch(address).update(BucketChange { versioning: Some(Versioning::Enabled), ..Default::default() });
+        }
+        for round in 0..3 {
+            change(bucket.switch(at()), 15, has_snapshots);
+            let (source, mut request) = (bucket.details(), from(&format!("s{round}"), []));
+            match has_snapshots {
+                true => _ = bucket.steps(&format!("snap s{round}")),
+                false => request = om::StartRestore { as_of_ms: bucket.fixture.now_ms, ..Default::default() },
+            }
+            change(&mut bucket, 8, has_snapshots);
+            for _ in 0..2 {
+                change(bucket.switch(second()), 5, true);
+                let done = restore_across(&mut bucket, &source, request.clone());
+                totals = [totals[0] + done.created, totals[1] + done.replaced, totals[2] + done.deleted];
+            }
+        }
+
+        bucket.fixture.now_ms += 8 * 86_400_000;
+        for (id, restore, _) in Vec::from_iter(snapshot_restore::all(&bucket.fixture.store, None).unwrap().flatten()) {
+            bucket.run(Command::Restore(RestoreCommand::Expire(id, restore))).unwrap();
+        }
+        (0..3).filter(|_| has_snapshots).for_each(|round| _ = bucket.switch(at()).steps(&format!("drop s{round}")));
+        let [first, last] = if bucket.fixture.one_in(2) { [at(), second()] } else { [second(), at()] };
+        let empty = |bucket: &mut Bucket| {
+            bucket.contents().keys().skip(1).rev().for_each(|path| drop(bucket.step(&format!("del {path}"))));
+            bucket.settle();
+        };
+        let kept = bucket.switch(last.clone()).contents();
+        empty(bucket.switch(first));
+        assert_same(&bucket.switch(last).contents(), &kept, "the bucket that is left");
+        empty(&mut bucket);
+        if has_snapshots && !is_second_versioned {
+            assert_eq!([shared::TABLE, copied::TABLE].map(|table| bucket.count(table)), [0, 0], "seed {seed}");
+        }
+    }
+    assert!(totals.iter().all(|it| *it > 10), "{totals:?}");
 }

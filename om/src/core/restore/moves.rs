@@ -75,7 +75,7 @@ impl<'a> MovesBack<'a> {
         let Interval { bucket, to, .. } = self.interval;
         let Some(side) = self.find(&source.row, to)? else { return Ok(None) };
         let old_name = if restore.has_directories() { without_slash(&source.name) } else { &source.name };
-        if self.sides.entry(old_name, restore.before)?.is_some() {
+        if self.sides.entry(old_name, self.sides.before())?.is_some() {
             return Ok(None);
         }
         let top = match &self.within {
@@ -100,8 +100,9 @@ impl<'a> MovesBack<'a> {
         }
         let top = without_slash(self.top);
         let whole = [top, if top.is_empty() { b"" } else { b"/" }, &path].concat();
-        let is_listable =
-            |(row, below): &(KeyRow, usize)| self.sides.require_listable(row, &whole[..whole.len() - below]).is_ok();
+        let is_listable = |(row, below): &(KeyRow, usize)| {
+            self.sides.before().require_listable(row, &whole[..whole.len() - below]).is_ok()
+        };
         Ok(directories.iter().all(is_listable).then_some(Origin { side, path, ancestors }))
     }
 

@@ -9,13 +9,15 @@ use ozone_common::acl::Right;
 use ozone_common::id::DirectoryId;
 use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::acl_from_om;
+use ozone_encryption::{SSE_C, SSE_KMS};
+use ozone_iam::{ServiceAction, acl_from_om};
 use ozone_proto::om::v1::om_request::Op;
 
 use super::change::{Base, Change, Kind, Parent, acl_within, lock_of, stronger_lock, with_meta, without_lock};
 use super::directory::quotas;
 use super::modes;
 use super::rights::{Checked, Checks, Rights, controls};
+use super::sides::{Side, Sides};
 use crate::core::CoreError;
 use crate::core::access::native;
 use crate::core::buckets::controls::effective_owner;
@@ -25,12 +27,18 @@ use crate::core::directories::path::{self, Directory, Path};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::identity::acl::{for_new_directory, for_new_key, owner_of};
 use crate::core::identity::policy::any_attached;
+use crate::core::keys::encryption::{blocks_customer_keys, default_kms_key};
+use crate::core::snapshots::snapshot::check_name;
 use crate::core::snapshots::snapshottable::check_snapshottable;
 use crate::core::versions::object_lock;
 use crate::tables::key::{KeyRow, LockRow, MetaRow, Pair};
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot::Scope;
 use crate::tables::usage;
+
+fn denied(cause: &str) -> Error {
+    Error::new(ErrorCode::PermissionDenied, cause)
+}
 
 fn with_tags(row: &KeyRow, tags: &[Pair]) -> KeyRow {
     with_meta(row.clone(), |meta| MetaRow { tags: tags.to_vec(), ..meta })
@@ -79,6 +87,7 @@ impl Checks<'_> {
                 self.read(source)?;
                 Some(self.limit_new_row(&mut source.row, Some(before), &mut refusals)?)
             }
+            Kind::Put { source, .. } if restore.other.is_some() => Some(self.limit_copy(source, &mut refusals)?),
             Kind::Put { source, before } => {
                 self.read(source)?;
                 let caller = self.limit_new_row(&mut source.row, before.as_ref(), &mut refusals)?;
@@ -100,6 +109,61 @@ impl Checks<'_> {
             change.kind = Kind::Skip { action: change.to_wire().action(), cause: refusal.message };
         }
         Ok(Permitted { change, caller, refusals })
+    }
+
+    /// Limits the copy of an entry of another bucket to what the user may read there and write here. A file is checked
+    /// as it is stored now.
+    fn limit_copy(&self, source: &mut Side, refusals: &mut Refusals) -> Checked {
+        let Self { context: (view, ..), restore, change, .. } = *self;
+        if !restore.has_directories() {
+            check_name(&restore.bucket, &change.path).map_err(|error| denied(&error.message))?;
+        }
+        if !source.row.is_directory() {
+            let stored = Sides::unrestricted(view, restore).reread(source)?;
+            *source = Side { row: restore.with_owner(change.index, stored.row), ..stored };
+            self.check_encryption(&source.row)?;
+        }
+        let Some(user) = self.user else { return self.put_with_lock(&source.row, None) };
+        let mut has_readable_tags = true;
+        if !source.row.is_directory() {
+            has_readable_tags = self.read_other(user, source)?;
+        } else if source.row.metadata.meta.is_some() || source.row.metadata.content_type != 0 {
+            // A listing does not show the metadata of a directory's marker.
+            let read = self.read_other(user, source).map(|has_tags| has_readable_tags = has_tags);
+            if !refusals.allows("metadata was", read)? {
+                (source.row.metadata.meta, source.row.metadata.content_type) = (None, 0);
+            }
+        }
+        let row = &mut source.row;
+        if row.metadata.meta.as_ref().is_some_and(|meta| !meta.tags.is_empty()) {
+            let unreadable = || Err(denied("the user may not read them").into());
+            let check = if has_readable_tags { self.upload(row).map(drop) } else { unreadable() };
+            self.limit_tags(user, row, (check, &[]), refusals)?;
+        }
+        self.put_with_lock(row, None)
+    }
+
+    /// Checks that the user could decrypt a file of another bucket, and write it here with the same encryption.
+    fn check_encryption(&self, source: &KeyRow) -> Result<(), CoreError> {
+        let Self { context: (view, _, term), restore, user, .. } = *self;
+        let use_key = |address, action, key| user.map_or(Ok(()), |it| it.use_key((view, term), address, action, key));
+        match source.encryption() {
+            Some(encryption) if encryption.kind == SSE_KMS => {
+                use_key(restore.source_address(), ServiceAction::Decrypt, &encryption.key)?;
+                use_key(&restore.address, ServiceAction::GenerateDataKey, &encryption.key)
+            }
+            Some(encryption) if encryption.kind == SSE_C && blocks_customer_keys(view, &restore.bucket)? => {
+                Err(denied("it is encrypted with SSE-C, which the bucket blocks").into())
+            }
+            Some(_) => Ok(()),
+            // The bucket's default encryption follows in the background.
+            None => match (default_kms_key(view, &restore.bucket)?, user) {
+                (Some(key), Some(user)) => {
+                    user.use_key((view, term), &restore.address, ServiceAction::GenerateDataKey, &key)
+                }
+                _ => Ok(()),
+            },
+        }
     }
 
     /// Limits the `row` that replaces `before`, and checks that the user may write the rest.
@@ -163,12 +227,26 @@ impl Checks<'_> {
         {
             *row = with_meta(row.clone(), |meta| MetaRow { s3_acl: kept.s3_acl.clone(), ..meta });
         }
-        if tags != kept.tags && !refusals.allows("tags were", self.upload(row).map(drop))? {
-            let limited = with_tags(row, &kept.tags);
+        if tags != kept.tags {
+            let check = self.upload(row).map(drop);
+            self.limit_tags(user, row, (check, &kept.tags), refusals)?;
+        }
+        Ok(())
+    }
+
+    /// Gives a new row the tags `kept` if the `check` of its own has failed.
+    fn limit_tags(
+        &self,
+        user: &dyn Rights,
+        row: &mut KeyRow,
+        (check, kept): (Result<(), CoreError>, &[Pair]),
+        refusals: &mut Refusals,
+    ) -> Result<(), CoreError> {
+        if !refusals.allows("tags were", check)? {
+            let limited = with_tags(row, kept);
             if !matches!(self.change.kind, Kind::Update { .. }) && self.restricts_by_tags(user, row)? {
                 self.upload(&limited)?;
-                let text = "the user may not set its tags, and a policy restricts access by tags";
-                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+                return Err(denied("the user may not set its tags, and a policy restricts access by tags").into());
             }
             *row = limited;
         }

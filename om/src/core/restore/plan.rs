@@ -86,10 +86,11 @@ pub(crate) fn next_steps(
     user: Option<Arc<dyn Rights>>,
 ) -> Result<Vec<RestoreCommand>, CoreError> {
     let Some((restore, progress)) = record::load_active(view, bucket, id)? else { return Ok(Vec::new()) };
-    let caller = rights::authorize_all(view, settings, &restore, user.as_deref())?;
+    restore.require_source(view)?;
+    let readers = rights::authorize_all(view, settings, &restore, user.as_deref())?;
     require_history(view, &restore)?;
-    let permissions = rights::listing(view, settings, &caller, (&restore.address, &restore.bucket))?;
-    let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    let listing = readers.listing(view, settings, &restore.address, &restore)?;
+    let sides = listing.sides(view, &restore);
     let pass = progress.pass();
     let mut planned = progress.planned;
     let mut steps = Vec::new();
@@ -138,7 +139,7 @@ pub(crate) fn next_steps(
 
 /// Fails if the bucket's history no longer covers the time of a restore, or never did as in release 0.3.0.
 fn require_history(view: &NamespaceView<'_>, restore: &Restore) -> Result<(), CoreError> {
-    let history = period::history(view, restore.bucket_id())?;
+    let history = period::history(view, restore.source_id())?;
     if restore.snapshot().is_some() || history.is_some_and(|it| it.complete_from_ms <= restore.row.history_ms) {
         return Ok(());
     }
@@ -165,9 +166,9 @@ pub(crate) fn start(
     request: Request,
 ) -> Result<RestoreCommand, CoreError> {
     let checked = request.authorize_undo(view, settings, (caller, user)).and_then(|request| {
-        let (restore, caller) = (request.resolve(view, settings, caller)?, request.reader(caller));
-        let permissions = rights::listing(view, settings, &caller, (request.address(), &restore.bucket))?;
-        let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+        let (restore, readers) = (request.resolve(view, settings, caller)?, request.readers(caller));
+        let listing = readers.listing(view, settings, request.address(), &restore)?;
+        let sides = listing.sides(view, &restore);
         check_prefixes(sides)?;
         denial(sides, settings, user)?.map_or(Ok(request), |error| Err(error.into()))
     });
@@ -242,9 +243,9 @@ pub(crate) fn dry_run(
             ..Cursor::default()
         },
     };
-    let (restore, caller) = (Restore { until, ..restore }, &request.reader(caller));
-    let permissions = rights::listing(view, settings, caller, (request.address(), &restore.bucket))?;
-    let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
+    let (restore, readers) = (Restore { until, ..restore }, request.readers(caller));
+    let listing = readers.listing(view, settings, request.address(), &restore)?;
+    let sides = listing.sides(view, &restore);
     if is_first {
         check_prefixes(sides)?;
     }

@@ -3,11 +3,13 @@
 use std::ops::Bound;
 
 use ozone_common::id::BucketId;
+use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, RestoreState, SnapshotOrigin, om_response::Op};
 
 use super::Restore;
+use super::other_bucket::OtherBucket;
 use super::request::Request;
 use crate::core::command::{Address, Caller};
 use crate::core::identity::origin;
@@ -15,7 +17,7 @@ use crate::core::keys::encryption::default_kms_key;
 use crate::core::queries::list::page_limit;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{Tx, bucket_address, empty_response, find_bucket};
-use crate::core::{CoreError, Hint};
+use crate::core::{CoreError, Hint, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::snapshot::Scope;
 use crate::tables::snapshot_restore::{self as table, Position, ProgressRow, RestoreRow, Tally};
@@ -49,14 +51,20 @@ pub(super) fn targets(view: &dyn Read, bucket: BucketId, id: u64) -> Result<Opti
 }
 
 pub(super) fn load_active(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     id: BucketId,
     undo: u64,
 ) -> Result<Option<(Restore, ProgressRow)>, CoreError> {
     let Some(progress) = active(view, id, undo)? else { return Ok(None) };
     let Some((bucket, address)) = bucket::by_id(view, id)?.zip(bucket_address(view, id)?) else { return Ok(None) };
-    let (row, kms_key) = (row(view, id, undo)?, default_kms_key(view, &bucket)?);
-    Ok(Some((Restore { address, bucket, row, before: Some(undo), until: undo, kms_key }, progress)))
+    let row = row(view, id, undo)?;
+    let other = row.source.bucket.as_ref().map(|other| {
+        let other = Address { volume: VolumeName::new(&*other.volume)?, bucket: BucketName::new(&*other.bucket)? };
+        OtherBucket::find(view, &other, (&address, &bucket))
+    });
+    let other = other.transpose()?;
+    let kms_key = default_kms_key(view, other.as_ref().map_or(&bucket, |other| &other.bucket))?;
+    Ok(Some((Restore { address, bucket, other, row, before: Some(undo), until: undo, kms_key }, progress)))
 }
 
 /// Returns the restores of a bucket that have not ended, with their IDs. The first one runs, and the others wait.
@@ -245,9 +253,12 @@ fn status(view: &dyn Read, bucket: &BucketRow, id: u64, progress: ProgressRow) -
     Ok(to_wire(id, (row(view, bucket, id)?, layout), progress, undo_snapshot))
 }
 
+fn is_author(caller: &Caller, row: &RestoreRow) -> bool {
+    caller.user == row.author.user && caller.session_policy == row.author.session_policy
+}
+
 fn may_see(caller: &Caller, bucket: &BucketRow, row: &RestoreRow) -> bool {
-    let is_author = caller.user == row.author.user && caller.session_policy == row.author.session_policy;
-    caller.admin || caller.is(&bucket.owner) && caller.session_policy.is_empty() || is_author
+    caller.admin || caller.is(&bucket.owner) && caller.session_policy.is_empty() || is_author(caller, row)
 }
 
 pub(super) fn visible(
@@ -274,8 +285,10 @@ pub(crate) fn get(
 ) -> Result<om::RestoreStatus, CoreError> {
     let bucket = find_bucket(view, address)?;
     let (bucket_id, id) = (BucketId(bucket.id), request.id);
-    let mut status = status(view, &bucket, id, visible(view, caller, (address, &bucket), id)?.1)?;
-    if request.skipped_limit != 0 {
+    let (row, progress) = visible(view, caller, (address, &bucket), id)?;
+    let mut status = status(view, &bucket, id, progress)?;
+    // The owner of this bucket may be unable to list the names in another.
+    if request.skipped_limit != 0 && (row.source_bucket == 0 || caller.admin || is_author(caller, &row)) {
         let start = table::skipped_key(bucket_id, id, request.skipped_start);
         let rows = view.scan_prefix(table::SKIPPED, &table::key(bucket_id, id), Bound::Included(&start))?;
         let page = rows.take(page_limit(request.skipped_limit)).map(|entry| decode(table::SKIPPED, entry?.1));

@@ -9,8 +9,9 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, RestorePath, om_request::Op};
 use prost::Message;
 
-use super::rights::Rights;
-use super::sides::{Shape, Sides};
+use super::other_bucket::OtherBucket;
+use super::rights::{Readers, Rights};
+use super::sides::{Pair, Shape, Sides};
 use super::source::{Finder, Found, Wanted};
 use super::{Restore, lossy, record, rights, without_slash};
 use crate::core::access::{self, Extent, Question};
@@ -31,6 +32,8 @@ pub(crate) const PATHS_MAX: usize = 100;
 #[derive(Clone, Debug)]
 pub struct Request {
     address: Address,
+    /// The source's bucket, if it is another one.
+    other: Option<Address>,
     wanted: Wanted,
     /// The requested time, or 0.
     pub(super) as_of_ms: u64,
@@ -39,6 +42,8 @@ pub struct Request {
     requires_all: bool,
     /// For an undo by a user who is no admin, the user with the access that she has to its paths.
     undoer: Option<Caller>,
+    /// The user with the access that she has to the paths in `other`.
+    source_reader: Option<Caller>,
 }
 
 pub(super) fn is_in(directory: &[u8], path: &[u8]) -> bool {
@@ -52,9 +57,14 @@ fn is_address(path: &[u8]) -> bool {
 }
 
 impl Request {
-    /// Checks what does not depend on the bucket.
-    pub(crate) fn new(address: Address, wire: om::StartRestore) -> Result<Self, Error> {
-        let om::StartRestore { snapshot, as_of_ms, paths, undo, confirmation, requires_all, .. } = wire;
+    /// Checks what does not depend on the buckets. `other` is the address in the request's `other_bucket`.
+    pub(crate) fn new(address: Address, other: Option<Address>, wire: om::StartRestore) -> Result<Self, Error> {
+        let om::StartRestore { snapshot, as_of_ms, paths, undo, confirmation, requires_all, other_bucket, .. } = wire;
+        let (snapshot, as_of_ms) = match other_bucket {
+            None => (snapshot, as_of_ms),
+            Some(other) if snapshot.is_empty() && as_of_ms == 0 && undo == 0 => (other.snapshot, other.as_of_ms),
+            Some(_) => return Err(Error::invalid("a restore from another bucket takes no other source")),
+        };
         let longest = paths.iter().map(|it| it.path.len().max(it.to.len())).fold(snapshot.len(), usize::max);
         if longest > PATH_LENGTH_MAX {
             return Err(Error::invalid(format!("a name of {longest} bytes exceeds the maximum of {PATH_LENGTH_MAX}")));
@@ -68,11 +78,25 @@ impl Request {
         };
         let confirmed = (!confirmation.is_empty()).then(|| Confirmation::decode(confirmation)).transpose();
         let confirmed = confirmed.map_err(|_| Error::invalid("invalid confirmation: it is not from a dry run"))?;
-        Ok(Self { address, wanted, as_of_ms, paths, confirmed, requires_all, undoer: None })
+        Ok(Self { address, other, wanted, as_of_ms, paths, confirmed, requires_all, undoer: None, source_reader: None })
     }
 
     pub(super) const fn address(&self) -> &Address {
         &self.address
+    }
+
+    fn source_address(&self) -> &Address {
+        self.other.as_ref().unwrap_or(&self.address)
+    }
+
+    /// If the source is in another bucket, returns the request that its user must be allowed to make there.
+    pub(crate) fn source_request(&self) -> Option<Op> {
+        self.other.as_ref().map(|address| rights::source_request(address, &self.paths))
+    }
+
+    /// Records the caller of the allowed [`Self::source_request`].
+    pub(crate) fn with_source_reader(self, caller: Caller) -> Self {
+        Self { source_reader: Some(caller), ..self }
     }
 
     /// Checks an undo as a request that names the paths of its restore.
@@ -94,16 +118,17 @@ impl Request {
         Ok(self)
     }
 
-    /// Returns the caller whose permissions limit the directories that the restore reads.
-    pub(super) fn reader(&self, caller: &Caller) -> Caller {
-        rights::in_restore(self.undoer.as_ref().unwrap_or(caller).clone())
+    /// Returns the callers whose permissions limit the directories that the restore reads.
+    pub(super) fn readers(&self, caller: &Caller) -> Readers {
+        let own = rights::in_restore(self.undoer.as_ref().unwrap_or(caller).clone());
+        Readers { own, other: self.source_reader.clone() }
     }
 
     /// Finds the source for a time. This reads all snapshots, so it runs before the command.
     pub(crate) fn choose_snapshot(mut self, view: &NamespaceView<'_>, now_ms: u64) -> Result<Self, CoreError> {
         if let Wanted::Time(as_of_ms) = self.wanted {
-            let bucket = find_bucket(view, &self.address)?;
-            let finder = Finder { view, address: &self.address, bucket: &bucket, paths: &self.paths };
+            let bucket = find_bucket(view, self.source_address())?;
+            let finder = Finder { view, address: self.source_address(), bucket: &bucket, paths: &self.paths };
             self.wanted = finder.for_time(as_of_ms, now_ms)?;
         }
         Ok(match self.confirmed {
@@ -143,7 +168,7 @@ impl Request {
             Wanted::Preceding { name, sequence, gap } => {
                 row.source.history_gap.clone_from(gap);
                 let found = Some(finder.named(name)?).filter(|it| it.row.sequence == *sequence);
-                found.ok_or_else(|| snapshot_not_found(&self.address, name))?
+                found.ok_or_else(|| snapshot_not_found(finder.address, name))?
             }
             Wanted::Undo(id) => {
                 record::visible(finder.view, caller, (&self.address, finder.bucket), *id)?;
@@ -171,7 +196,11 @@ impl Request {
     ) -> Result<Restore, CoreError> {
         let caller = &rights::in_restore(caller.clone());
         let (source, bucket) = link::follow(view, &self.address)?;
+        let other = self.other.as_ref().map(|other| OtherBucket::find(view, other, (&self.address, &bucket)));
+        let other = other.transpose()?;
         let mut row = RestoreRow {
+            source: om::RestoreSource { bucket: self.other.as_ref().map(Address::to_wire), ..Default::default() },
+            source_bucket: other.as_ref().map_or(0, |other| other.bucket.id),
             author: caller.as_author(),
             always_checks_acls: caller.always_checks_acls,
             new_owner: (!rights::controls(caller, &bucket)).then(|| caller.owner_name().to_owned()),
@@ -179,11 +208,12 @@ impl Request {
             requires_all: self.requires_all,
             ..RestoreRow::default()
         };
-        let finder = Finder { view, address: &self.address, bucket: &bucket, paths: &self.paths };
+        let source_bucket = other.as_ref().map_or(&bucket, |other| &other.bucket);
+        let finder = Finder { view, address: self.source_address(), bucket: source_bucket, paths: &self.paths };
         let found = self.find_source(&finder, caller, &mut row)?;
         let address = source.unwrap_or_else(|| self.address.clone());
-        let kms_key = default_kms_key(view, &bucket)?;
-        let mut restore = Restore { address, bucket, row, before: None, until: u64::MAX, kms_key };
+        let kms_key = default_kms_key(view, source_bucket)?;
+        let mut restore = Restore { address, bucket, other, row, before: None, until: u64::MAX, kms_key };
         if self.confirmed.is_some_and(|confirmed| !restore.has_source_of(&confirmed)) {
             let text = "the restore's source is not that of the dry run; repeat the dry run";
             return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
@@ -193,7 +223,7 @@ impl Request {
         let shown = found.as_ref().map_or(&[][..], |found| found.row.restored_paths());
         let undone = match found.as_ref().filter(|found| found.row.is_undo()) {
             Some(found) => {
-                record::targets(view, restore.bucket_id(), found.row.sequence)?.unwrap_or_else(|| shown.into())
+                record::targets(view, restore.source_id(), found.row.sequence)?.unwrap_or_else(|| shown.into())
             }
             None => Vec::new(),
         };
@@ -203,10 +233,9 @@ impl Request {
             true if restore.row.source.undone != 0 || !shown.is_empty() => &undone,
             true => &whole[..],
         };
-        let reader = self.reader(caller);
-        let permissions = rights::listing(view, settings, &reader, (&self.address, &restore.bucket))?;
-        let sides = Sides { view, restore: &restore, permissions: permissions.as_ref() };
-        let resolver = Resolver { sides, directory, shown, undone: &undone };
+        let readers = self.readers(caller);
+        let listing = readers.listing(view, settings, &self.address, &restore)?;
+        let resolver = Resolver { sides: listing.sides(view, &restore), directory, shown, undone: &undone };
         let paths = requested.iter().map(|path| resolver.resolve(path)).collect::<Result<Vec<_>, _>>()?;
         restore.row.paths = paths;
         check_disjoint(&restore)?;
@@ -278,7 +307,7 @@ impl Resolver<'_> {
     fn resolve(&self, requested: &RestorePath) -> Result<RestorePath, CoreError> {
         let Sides { restore, view, .. } = self.sides;
         let path = lossy(&requested.path);
-        check_writable(&restore.bucket, &requested.path)?;
+        check_writable(restore.source_bucket(), &requested.path)?;
         if !is_in(self.directory, &requested.path) {
             let text = format!("`{path}` is not in the directory of snapshot `{}`", restore.row.source.snapshot);
             return Err(Error::invalid(text).into());
@@ -305,13 +334,16 @@ impl Resolver<'_> {
         let resolved = RestorePath { to: if to == shown.path { Bytes::new() } else { to }, ..shown };
         let top = self.sides.top(&resolved)?;
         let is_occupied = match (Shape::of(restore, &resolved), &top.pair.before) {
-            (Shape::Prefix, _) => self.sides.has_keys(&resolved.to, None)?,
+            (Shape::Prefix, _) => self.sides.has_keys(resolved.target(), self.sides.before())?,
             (_, Some(entry)) => !entry.row.is_directory() || !self.sides.usage(&entry.row)?.is_empty(),
             (_, None) => false,
         };
-        if is_occupied && !resolved.to.is_empty() && !resolved.overwrite {
-            let text =
-                format!("`{}` already exists; choose another path, or use the overwrite option", lossy(&resolved.to));
+        if is_occupied && !restore.is_in_place(&resolved) && !resolved.overwrite {
+            let problem = match &resolved.target()[..] {
+                [] => format!("bucket `{}` is not empty", restore.address),
+                target => format!("`{}` already exists", lossy(target)),
+            };
+            let text = format!("{problem}; choose another path, or use the overwrite option");
             return Err(Error::new(ErrorCode::KeyAlreadyExists, text).into());
         }
         if let Some(missing) = top.first_missing
@@ -328,7 +360,7 @@ impl Resolver<'_> {
         let find = |path: &[u8]| {
             let is_same =
                 |it: &&RestorePath| it.path == path && (it.is_prefix == requested.is_prefix || path.ends_with(b"/"));
-            self.undone.iter().find(is_same).filter(|_| requested.to.is_empty())
+            self.undone.iter().find(is_same).filter(|_| self.sides.restore.is_in_place(requested))
         };
         find(&requested.path).or_else(|| find(&[&requested.path[..], b"/"].concat()).filter(|_| !requested.is_prefix))
     }
@@ -342,7 +374,10 @@ impl Resolver<'_> {
             return Ok((requested.clone(), true));
         }
         Path::parse(&requested.path)?;
-        let pair = self.sides.top(&RestorePath { to: Bytes::new(), ..requested.clone() })?.pair;
+        let pair = match self.sides.restore.other {
+            Some(_) => Pair { source: self.sides.find_source(requested)?.0, ..Pair::default() },
+            None => self.sides.top(&RestorePath { to: Bytes::new(), ..requested.clone() })?.pair,
+        };
         let is_directory = pair.source.as_ref().or(pair.before.as_ref()).is_some_and(|it| it.row.is_directory());
         let path = [without_slash(&requested.path), if is_directory { b"/" } else { b"" }].concat().into();
         Ok((RestorePath { path, ..requested.clone() }, pair.source.is_some()))
@@ -360,7 +395,7 @@ impl Resolver<'_> {
         }
         // A prefix's versions can be many, so `plan` checks those before the command.
         let snapshot = self.sides.restore.snapshot();
-        let exists = path.is_empty() || snapshot.is_none() || self.sides.has_keys(&path, snapshot)?;
+        let exists = path.is_empty() || snapshot.is_none() || self.sides.has_keys(&path, self.sides.source())?;
         Ok((RestorePath { path, ..requested.clone() }, exists))
     }
 

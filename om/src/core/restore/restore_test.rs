@@ -297,7 +297,7 @@ fn the_number_of_records_is_limited_for_each_user() {
     let mut bucket = files("put f 1, snap s");
     let ids = Vec::from_iter((0..40).map(|_| bucket.steps("put f 2").restore(&from("s", [])).id));
     assert_eq!(bucket.start(&from("s", [])), Err(ErrorCode::TooManySnapshots));
-    let request = Box::new(super::request::Request::new(at(), from("s", [])).unwrap());
+    let request = Box::new(super::request::Request::new(at(), None, from("s", [])).unwrap());
     let caller = Caller { user: "bob".into(), ..admin() };
     bucket.fixture.run(CommandRequest { caller, ..Command::Restore(RestoreCommand::Start(request)).into() }).unwrap();
     bucket.fixture.apply(0);

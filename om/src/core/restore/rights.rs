@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
+use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
+use ozone_iam::ServiceAction;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::Restore;
 use super::change::Change;
-use super::sides::{Place, Side};
+use super::sides::{Place, Side, Sides};
 use crate::core::access::{self, Extent, Permissions, Question};
 use crate::core::buckets::admin_quota::QuotaRights;
 use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
@@ -25,6 +27,15 @@ use crate::tables::version::VersionId;
 pub(crate) trait Rights: Send + Sync + std::fmt::Debug {
     /// Returns the caller and the required access that `op` would have as a call of hers.
     fn of(&self, view: &NamespaceView<'_>, op: &Op) -> Result<(Caller, Vec<RequiredAccess>), CoreError>;
+
+    /// Fails if a policy denies her `action` on the SSE-KMS key `key` in a bucket. The term is that of a [`Question`].
+    fn use_key(
+        &self,
+        rows: (&NamespaceView<'_>, u64),
+        address: &Address,
+        action: ServiceAction,
+        key: &str,
+    ) -> Result<(), CoreError>;
 
     /// Returns the time at which the permissions were read.
     fn now_ms(&self) -> u64;
@@ -42,18 +53,57 @@ pub(super) fn in_restore(caller: Caller) -> Caller {
     Caller { ignores_own_modes: true, ..caller }
 }
 
-/// Returns the caller's permissions if they restrict the directories that a restore may read.
-pub(super) fn listing<'a>(
-    view: &'a NamespaceView<'a>,
-    settings: &Settings,
-    caller: &'a Caller,
-    (address, bucket): (&Address, &BucketRow),
-) -> Result<Option<Permissions<'a>>, CoreError> {
-    if controls(caller, bucket) {
-        return Ok(None);
+/// The user as a caller who may list the restore's paths.
+pub(super) struct Readers {
+    /// The caller in the restore's bucket.
+    pub own: Caller,
+    /// The caller in the source's bucket, if that is another one. A restore exempts her from nothing there.
+    pub other: Option<Caller>,
+}
+
+/// The permissions of [`Readers`], if they restrict the directories that a restore may read.
+pub(super) struct Listing<'a> {
+    own: Option<Permissions<'a>>,
+    other: Option<Permissions<'a>>,
+}
+
+impl Readers {
+    /// Returns the permissions. `address` is the name by which the user reaches the restore's bucket.
+    pub fn listing<'a>(
+        &'a self,
+        view: &'a NamespaceView<'a>,
+        settings: &Settings,
+        address: &Address,
+        restore: &Restore,
+    ) -> Result<Listing<'a>, CoreError> {
+        let check = |caller: Option<&'a Caller>, address: &Address| {
+            let required = RequiredAccess::new(AclTarget::Bucket(address.clone()), Right::List);
+            let required = required.on_path(Bytes::new(), [Operation::Stat]);
+            caller.map_or(Ok(None), |caller| access::check(view, settings, caller, &required, Extent::Limited))
+        };
+        let own = check(Some(&self.own).filter(|caller| !controls(caller, &restore.bucket)), address)?;
+        Ok(Listing { own, other: check(self.other.as_ref(), restore.source_address())? })
     }
-    let required = RequiredAccess::new(AclTarget::Bucket(address.clone()), Right::List);
-    access::check(view, settings, caller, &required.on_path(Bytes::new(), [Operation::Stat]), Extent::Limited)
+}
+
+impl Listing<'_> {
+    pub fn sides<'a>(&'a self, view: &'a NamespaceView<'a>, restore: &'a Restore) -> Sides<'a> {
+        let source = if restore.other.is_some() { &self.other } else { &self.own };
+        Sides { view, restore, permissions: self.own.as_ref(), source_permissions: source.as_ref() }
+    }
+}
+
+/// Returns a request that needs the permissions to list the sources of `paths` in the bucket at `address`.
+pub(super) fn source_request(address: &Address, paths: &[om::RestorePath]) -> Op {
+    let paths = paths.iter().map(|it| om::RestorePath { path: it.path.clone(), ..Default::default() }).collect();
+    Op::StartRestore(om::StartRestore { bucket: Some(address.to_wire()), paths, ..Default::default() })
+}
+
+/// Checks `op` exactly as a call of the user.
+fn authorize_call((view, settings, term): (&NamespaceView<'_>, &Settings, u64), user: &dyn Rights, op: &Op) -> Checked {
+    let (mut caller, required) = user.of(view, op)?;
+    access::require(view, settings, &mut caller, Question { term, ..Question::new(&required, Extent::Limited) })?;
+    Ok(caller)
 }
 
 fn authorize(
@@ -79,14 +129,23 @@ pub(super) fn authorize_all(
     settings: &Settings,
     restore: &Restore,
     user: Option<&dyn Rights>,
-) -> Result<Caller, CoreError> {
+) -> Result<Readers, CoreError> {
     let start = om::StartRestore {
         bucket: Some(restore.address.to_wire()),
         as_of_ms: restore.row.source.versions_as_of_ms,
         paths: restore.row.paths.clone(),
         ..Default::default()
     };
-    authorize((view, settings, 0), restore, user, &Op::StartRestore(start), false)
+    let context = (view, settings, 0);
+    let (start, other) = match &restore.other {
+        None => (start, None),
+        Some(other) => {
+            let source = source_request(&other.address, &restore.row.paths);
+            let reader = user.map(|user| authorize_call(context, user, &source)).transpose()?;
+            (start.with_other_bucket(other.address.to_wire()), reader)
+        }
+    };
+    Ok(Readers { own: authorize(context, restore, user, &Op::StartRestore(start), false)?, other })
 }
 
 /// Checks one change. Each method returns the user as the caller of its last request.
@@ -112,22 +171,36 @@ impl Checks<'_> {
         authorize(self.context, self.restore, self.user, op, self.ignores_modes)
     }
 
-    /// Checks that the user may read a file of the source. The walk has checked the directories.
+    /// Checks that the user may read a file of the source in the restore's bucket. The walk has checked the directories.
     pub fn read(&self, source: &Side) -> Result<(), CoreError> {
-        let Self { restore, change, .. } = self;
-        let Some(path) = restore.row.paths.get(change.index) else {
-            return Err(Error::internal("no such path").into());
-        };
         if self.user.is_none() || source.row.is_directory() {
             return Ok(());
         }
         // The source does not depend on what the restore has yet to bring back.
-        let check = |lookup| Self { ignores_modes: false, ..*self }.check(&Op::LookupKey(lookup)).map(drop);
-        let mut lookup = om::LookupKey { bucket: self.bucket(), ..Default::default() };
+        Self { ignores_modes: false, ..*self }.check(&Op::LookupKey(self.lookup(source)?)).map(drop)
+    }
+
+    /// Checks that the user may look up an entry of another bucket. Returns whether she would get its tags.
+    pub fn read_other(&self, user: &dyn Rights, source: &Side) -> Result<bool, CoreError> {
+        let lookup = self.lookup(source)?;
+        let key = KeyName::new(lookup.key.clone())?;
+        let caller = authorize_call(self.context, user, &Op::LookupKey(lookup))?;
+        let version = (source.place == Place::Version).then(|| VersionId::of(&source.row));
+        Ok(source.row.metadata.meta.as_ref().is_none_or(|meta| meta.tags.is_empty())
+            || caller.may_read_tags(self.context, (self.restore.source_address(), &key, version.as_ref()))?)
+    }
+
+    /// Returns the request that reads the source of the change.
+    fn lookup(&self, source: &Side) -> Result<om::LookupKey, CoreError> {
+        let Self { restore, change, .. } = self;
+        let Some(path) = restore.row.paths.get(change.index) else {
+            return Err(Error::internal("no such path").into());
+        };
+        let mut lookup = om::LookupKey { bucket: Some(restore.source_address().to_wire()), ..Default::default() };
         if source.place == Place::Version {
             lookup.key = source.name.clone();
             lookup.version = VersionId::of(&source.row).to_string();
-            return check(lookup);
+            return Ok(lookup);
         }
         // The snapshot and its directory may have been renamed.
         let scope = restore.scope();
@@ -138,17 +211,21 @@ impl Checks<'_> {
         let top = path.path.get(restore.row.directory_length as usize..).unwrap_or_default();
         let below = change.path.get(path.target().len()..).unwrap_or_default();
         lookup.key = [&directory[..], SNAPSHOT_DIRECTORY, name.as_bytes(), b"/", top, below].concat().into();
-        check(lookup)
+        Ok(lookup)
     }
 
     /// Checks a request that writes all of `row` to the path, and also sets `lock`.
     pub fn put_with_lock(&self, row: &KeyRow, lock: Option<LockRow>) -> Checked {
+        self.check(&self.put_request(row, lock))
+    }
+
+    pub fn put_request(&self, row: &KeyRow, lock: Option<LockRow>) -> Op {
         let (bucket, key) = (self.bucket(), self.change.path.clone());
         let lock = lock.map(|LockRow { mode, until_ms, legal_hold: held }| om::Lock { mode, until_ms, held });
         let meta = self.user.map(|_| om::ObjectMeta { lock, ..row.object_meta(true) });
         // Unlike a PUT, a copy overwrites a directory's marker even if it has no metadata.
         let (length, origin) = (row.content.length, om::KeyOrigin::Copy.into());
-        self.check(&Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() }))
+        Op::CommitKey(om::CommitKey { bucket, key, meta, length, origin, ..Default::default() })
     }
 
     pub fn delete(&self) -> Checked {
@@ -169,13 +246,11 @@ impl Checks<'_> {
     /// Checks that the user may change the directory's properties, and returns her authority over its quotas.
     pub fn update_directory(&self) -> Result<QuotaRights, CoreError> {
         let Some(user) = self.user else { return Ok(QuotaRights { is_admin: true }) };
-        let (view, settings, term) = self.context;
         let update =
             om::UpdateDirectory { bucket: self.bucket(), path: self.change.path.clone(), ..Default::default() };
         // `authorize` would make the bucket's owner a superuser, who may change an admin's quota.
-        let (mut caller, required) = user.of(view, &Op::UpdateDirectory(update))?;
-        access::require(view, settings, &mut caller, Question { term, ..Question::new(&required, Extent::Limited) })?;
-        QuotaRights::on_directories(view, &caller, &self.restore.address, &self.restore.bucket)
+        let caller = authorize_call(self.context, user, &Op::UpdateDirectory(update))?;
+        QuotaRights::on_directories(self.context.0, &caller, &self.restore.address, &self.restore.bucket)
     }
 
     /// Returns the request that gives the path the tags of `row`.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::id::DirectoryId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Table, prefix_end};
 use ozone_proto::om::v1::RestorePath;
@@ -20,6 +20,7 @@ use crate::core::queries::list::scan_from;
 use crate::core::snapshots::history::{AsOf, entries, row_at};
 use crate::core::snapshots::snapshot::root_at;
 use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::BucketRow;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::{self, UsageRow};
@@ -97,18 +98,23 @@ pub(super) struct Level {
 pub(super) struct Sides<'a> {
     pub view: &'a NamespaceView<'a>,
     pub restore: &'a Restore,
-    /// The user's permissions, if they restrict what she may list.
+    /// The user's permissions in the restore's bucket, if they restrict what she may list.
     pub permissions: Option<&'a Permissions<'a>>,
+    /// Likewise, those in the source's bucket.
+    pub source_permissions: Option<&'a Permissions<'a>>,
 }
 
-pub(super) fn directory_prefix(directory: DirectoryId) -> Vec<u8> {
-    child_row_name(directory, b"", false)
+/// The state of a bucket that one side shows.
+#[derive(Clone, Copy)]
+pub(super) struct State<'a> {
+    pub bucket: &'a BucketRow,
+    pub as_of: AsOf,
+    permissions: Option<&'a Permissions<'a>>,
 }
 
-impl Sides<'_> {
-    /// Returns the current usage of a directory, or of the bucket.
-    pub fn usage(&self, directory: &KeyRow) -> Result<UsageRow, CoreError> {
-        Ok(usage::get(self.view, self.restore.bucket_id(), DirectoryId(directory.identity.directory))?)
+impl State<'_> {
+    pub const fn id(&self) -> BucketId {
+        BucketId(self.bucket.id)
     }
 
     /// Checks that the user may list a directory.
@@ -117,12 +123,41 @@ impl Sides<'_> {
         permissions.require_readable(directory, path)?;
         permissions.require_searchable(directory, &lossy(path))
     }
+}
+
+/// The entry at a path, its existing ancestors, and the number of the missing ones.
+type Found = (Option<Side>, Vec<Arc<Directory>>, usize);
+
+pub(super) fn directory_prefix(directory: DirectoryId) -> Vec<u8> {
+    child_row_name(directory, b"", false)
+}
+
+impl<'a> Sides<'a> {
+    /// Returns the sides for reads that the user's permissions do not restrict.
+    pub const fn unrestricted(view: &'a NamespaceView<'a>, restore: &'a Restore) -> Self {
+        Self { view, restore, permissions: None, source_permissions: None }
+    }
+
+    /// Returns the source's snapshot, or the current state of its bucket if the source is the versions.
+    pub fn source(&self) -> State<'a> {
+        let (bucket, as_of) = (self.restore.source_bucket(), self.restore.snapshot());
+        State { bucket, as_of, permissions: self.source_permissions }
+    }
+
+    pub const fn before(&self) -> State<'a> {
+        State { bucket: &self.restore.bucket, as_of: self.restore.before, permissions: self.permissions }
+    }
+
+    /// Returns the current usage of a directory in the restore's bucket, or of that bucket.
+    pub fn usage(&self, directory: &KeyRow) -> Result<UsageRow, CoreError> {
+        Ok(usage::get(self.view, self.restore.bucket_id(), DirectoryId(directory.identity.directory))?)
+    }
 
     /// Returns the entry with a name in the table `key`. In a tree, it is a file or a directory.
-    pub fn entry(&self, name: &[u8], as_of: AsOf) -> Result<Option<Side>, CoreError> {
+    pub fn entry(&self, name: &[u8], state: State<'_>) -> Result<Option<Side>, CoreError> {
         let as_directory = self.restore.has_directories().then(|| [name, b"/"].concat());
         for name in [name.to_vec()].into_iter().chain(as_directory) {
-            if let Some(row) = row_at(self.view, self.restore.bucket_id(), &name, as_of)? {
+            if let Some(row) = row_at(self.view, state.id(), &name, state.as_of)? {
                 return Ok(Some(Side { name: name.into(), row, place: Place::Side }));
             }
         }
@@ -140,9 +175,9 @@ impl Sides<'_> {
     }
 
     pub fn pair(&self, level: &Level, part: Bytes) -> Result<Pair, CoreError> {
-        let entry = |prefix: &Vec<u8>, as_of| self.entry(&[prefix, &part[..]].concat(), as_of);
-        let source = level.source.as_ref().zip(self.restore.snapshot()).map(|(prefix, it)| entry(prefix, Some(it)));
-        let before = level.before.as_ref().map(|prefix| entry(prefix, self.restore.before));
+        let entry = |prefix: &Vec<u8>, state| self.entry(&[prefix, &part[..]].concat(), state);
+        let source = level.source.as_ref().zip(self.restore.snapshot()).map(|(prefix, _)| entry(prefix, self.source()));
+        let before = level.before.as_ref().map(|prefix| entry(prefix, self.before()));
         let (source, before) = (source.transpose()?.flatten(), before.transpose()?.flatten());
         self.with_version(level, Pair { part, source, is_erased: false, before })
     }
@@ -157,13 +192,18 @@ impl Sides<'_> {
         Ok(Top { pair: self.pair(&level, Bytes::new())?, ..Top::default() })
     }
 
-    fn top_of_tree(&self, path: &RestorePath) -> Result<Top, CoreError> {
+    /// Finds the source of a path in a tree.
+    pub fn find_source(&self, path: &RestorePath) -> Result<Found, CoreError> {
         let restore = self.restore;
         // The snapshot's directory may have had another path.
         let mut source_path = root_at(self.view, restore.scope(), restore.row.snapshot)?;
         source_path.extend_from_slice(path.path.get(restore.row.directory_length as usize..).unwrap_or_default());
-        let (source, source_ancestors, _) = self.find(&source_path, restore.snapshot(), path)?;
-        let (before, ancestors, missing) = self.find(path.target(), restore.before, path)?;
+        self.find(&source_path, self.source(), path)
+    }
+
+    fn top_of_tree(&self, path: &RestorePath) -> Result<Top, CoreError> {
+        let (source, source_ancestors, _) = self.find_source(path)?;
+        let (before, ancestors, missing) = self.find(path.target(), self.before(), path)?;
         let parts = path.target().split(|byte| *byte == b'/');
         let first_missing = (missing != 0).then(|| Vec::from_iter(parts.take(ancestors.len() + 1)).join(&b'/'));
         Ok(Top {
@@ -175,17 +215,11 @@ impl Sides<'_> {
         })
     }
 
-    /// Returns the entry at `path`, its existing ancestors, and the number of the missing ones.
-    fn find(
-        &self,
-        path: &[u8],
-        as_of: AsOf,
-        requested: &RestorePath,
-    ) -> Result<(Option<Side>, Vec<Arc<Directory>>, usize), CoreError> {
-        let bucket = &self.restore.bucket;
+    fn find(&self, path: &[u8], state: State<'_>, requested: &RestorePath) -> Result<Found, CoreError> {
+        let State { bucket, as_of, permissions } = state;
         let mut root = bucket.root();
         if let Some(sequence) = as_of
-            && let Some((_, snapshot)) = Scope::root(self.restore.bucket_id()).at(self.view, sequence)?
+            && let Some((_, snapshot)) = Scope::root(state.id()).at(self.view, sequence)?
         {
             root.metadata.attributes = snapshot.root_attributes;
         }
@@ -194,18 +228,18 @@ impl Sides<'_> {
         }
         let parts = Path::parse(path)?;
         let ancestors = resolve_directories(self.view, bucket, &parts.ancestors, as_of)?;
-        if let Some(permissions) = self.permissions {
+        if let Some(permissions) = permissions {
             let mut rows = [&root].into_iter().chain(ancestors.iter().map(|directory| &directory.row));
             rows.try_for_each(|row| permissions.require_searchable(row, &lossy(&requested.path)))?;
         }
         let missing = parts.ancestors.len() - ancestors.len();
         let name = child_row_name(innermost(&ancestors), parts.last, false);
-        Ok((if missing == 0 { self.entry(&name, as_of)? } else { None }, ancestors, missing))
+        Ok((if missing == 0 { self.entry(&name, state)? } else { None }, ancestors, missing))
     }
 
     /// Returns whether a bucket without directories has a key that starts with `prefix`.
-    pub fn has_keys(&self, prefix: &[u8], as_of: AsOf) -> Result<bool, CoreError> {
-        let mut keys = entries(self.view, self.restore.bucket_id(), prefix, Bound::Unbounded, as_of)?;
+    pub fn has_keys(&self, prefix: &[u8], state: State<'_>) -> Result<bool, CoreError> {
+        let mut keys = entries(self.view, state.id(), prefix, Bound::Unbounded, state.as_of)?;
         Ok(keys.next().transpose()?.is_some())
     }
 
@@ -223,8 +257,8 @@ impl Sides<'_> {
     }
 
     /// Returns the next entries of one side that follow the part `after`.
-    fn list(&self, prefix: &[u8], after: Option<&Bytes>, as_of: AsOf) -> Result<Vec<(Bytes, Side)>, CoreError> {
-        let id = self.restore.bucket_id();
+    fn list(&self, prefix: &[u8], after: Option<&Bytes>, state: State<'_>) -> Result<Vec<(Bytes, Side)>, CoreError> {
+        let (id, as_of) = (state.id(), state.as_of);
         let side =
             |name: Bytes, end: usize, row| (name.slice(prefix.len()..end), Side { name, row, place: Place::Side });
         if !self.restore.has_directories() {
@@ -247,7 +281,7 @@ impl Sides<'_> {
 
     /// Returns the parts of the next rows in the table `version` or `period`. A key with several rows is repeated.
     fn earlier_parts(&self, table: Table, prefix: &[u8], after: Option<&Bytes>) -> Result<Vec<Bytes>, CoreError> {
-        let id = self.restore.bucket_id();
+        let id = self.restore.source_id();
         let start = after.and_then(|after| prefix_end(&past::prefix(id, &[prefix, after].concat())));
         let from = start.as_deref().map_or(Bound::Unbounded, Bound::Included);
         let rows = scan_from(self.view, table, &past::partial_name_prefix(id, prefix), from)?;
@@ -263,17 +297,17 @@ impl Sides<'_> {
         // A full batch says nothing about the names after its last one.
         let mut ends = Vec::new();
         if let Some(prefix) = &level.before {
-            let listed = self.list(prefix, after, restore.before)?;
+            let listed = self.list(prefix, after, self.before())?;
             ends.extend(listed.get(self.view.limits.restore_batch - 1).map(|(part, _)| part.clone()));
             listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().before = Some(side));
         }
         if let Some(prefix) = &level.source {
             if restore.snapshot().is_some() {
-                let listed = self.list(prefix, after, restore.snapshot())?;
+                let listed = self.list(prefix, after, self.source())?;
                 ends.extend(listed.get(self.view.limits.restore_batch - 1).map(|(part, _)| part.clone()));
                 listed.into_iter().for_each(|(part, side)| pairs.entry(part).or_default().source = Some(side));
             } else {
-                let current = self.list(prefix, after, None)?.into_iter().map(|(part, _)| part).collect();
+                let current = self.list(prefix, after, self.source())?.into_iter().map(|(part, _)| part).collect();
                 let [versions, erased] =
                     [version::TABLE, period::TABLE].map(|it| self.earlier_parts(it, prefix, after));
                 for parts in [current, versions?, erased?] {
@@ -297,11 +331,14 @@ impl Sides<'_> {
     }
 
     /// Reads the source of a change again, because a conversion may have given it other blocks since the plan.
-    pub fn reread(&self, side: &Side) -> Result<KeyRow, CoreError> {
+    pub fn reread(&self, side: &Side) -> Result<Side, CoreError> {
         let found = match self.restore.snapshot() {
-            Some(snapshot) => row_at(self.view, self.restore.bucket_id(), &side.name, Some(snapshot))?,
+            Some(snapshot) => {
+                let row = row_at(self.view, self.restore.source_id(), &side.name, Some(snapshot))?;
+                row.map(|row| Side { name: side.name.clone(), row, place: Place::Side })
+            }
             None => match self.version_at(&side.name, self.restore.row.history_ms)? {
-                Source::Present(side) => Some(side.row),
+                Source::Present(side) => Some(*side),
                 Source::Absent | Source::Erased => None,
             },
         };

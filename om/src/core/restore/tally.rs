@@ -3,19 +3,22 @@
 //! The steps do not enforce quotas, because one may exceed a quota that a later one meets again.
 //!
 //! Shared blocks take no new space, so they count only toward the quotas of directories that their source is not in,
-//! as they would for a move. Inline values are copied, and count toward all quotas.
+//! as they would for a move. Inline values are copied, and count toward all quotas. So does everything from
+//! another bucket.
 //!
 //! A directory's quota that the restore replaces refuses nothing, like that of a directory which the restore creates.
 
-use ozone_common::id::DirectoryId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::{Error, ErrorCode};
 
 use super::change::{Change, Kind};
 use super::directory::quotas;
 use super::sides::Sides;
 use super::{Restore, without_slash};
-use crate::core::CoreError;
 use crate::core::buckets::quota::{self, BucketQuota, Margin};
+use crate::core::command::Address;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::BucketRow;
 use crate::tables::key::KeyRow;
 use crate::tables::past::PropertiesRow;
 use crate::tables::snapshot_restore::{Growth, Tally};
@@ -69,6 +72,11 @@ fn lasting_quotas(present: &PropertiesRow, restored: &PropertiesRow) -> Properti
     PropertiesRow { quota_bytes, quota_names, ..PropertiesRow::default() }
 }
 
+/// Returns whether a restore from `source` counts toward all space quotas.
+fn is_charged(restore: &Restore, source: &KeyRow) -> bool {
+    source.is_inline() || restore.other.is_some()
+}
+
 /// Adds a change. It is below the directories `above`, and a move starts below `origin`.
 pub(super) fn add(
     sides: Sides<'_>,
@@ -102,18 +110,18 @@ pub(super) fn add(
         Kind::Move { before, .. } => Growth::of(&before.row),
         Kind::Update { .. } | Kind::Hide { .. } | Kind::Time { .. } | Kind::Skip { .. } => Growth::default(),
     };
-    // The undo snapshot keeps the bytes that are replaced, and shared blocks count once. Only inline values are copied.
+    // The undo snapshot keeps the bytes that are replaced.
     let copied = match &change.kind {
         Kind::Put { source, .. } => Some(&source.row),
         Kind::Update { source, .. } => sides.restore.is_versioned().then_some(&source.row),
         _ => None,
     };
     let is_move = matches!(change.kind, Kind::Move { .. });
-    let bytes = copied.filter(|row| row.is_inline()).map_or(0, |row| Growth::of(row).bytes);
+    let bytes = copied.filter(|row| is_charged(sides.restore, row)).map_or(0, |row| Growth::of(row).bytes);
     tally.bucket = tally.bucket.plus(Growth { names: if is_move { 0 } else { growth.names }, bytes });
 
     let shared = match &change.kind {
-        Kind::Put { source, .. } if !source.row.is_inline() => Growth::of(&source.row).bytes,
+        Kind::Put { source, .. } if !is_charged(sides.restore, &source.row) => Growth::of(&source.row).bytes,
         Kind::Move { .. } => growth.bytes,
         _ => 0,
     };
@@ -139,16 +147,34 @@ pub(super) fn add(
     Ok(())
 }
 
+fn check_bucket(
+    view: &NamespaceView<'_>,
+    (address, bucket): (&Address, &BucketRow),
+    growth: Growth,
+    margin: Margin,
+) -> Result<(), CoreError> {
+    let used = usage::get(view, BucketId(bucket.id), DirectoryId::ROOT)?;
+    BucketQuota::new(address.volume.as_str(), bucket).check(view, &used, &growth.applied_to(&used), margin).map(drop)
+}
+
+/// Checks that the copy of a file from another bucket fits the space quotas of the bucket and its volume. Others may
+/// have filled those since the check, and no later step returns space to them.
+pub(super) fn check_space(
+    view: &NamespaceView<'_>,
+    bucket: (&Address, &BucketRow),
+    source: &KeyRow,
+) -> Result<(), CoreError> {
+    check_bucket(view, bucket, Growth { names: 0, ..Growth::of(source) }, Margin::default())
+}
+
 /// Returns why the changes must not be made, if they would exceed a quota.
 pub(super) fn refusal(sides: Sides<'_>, tally: &Tally) -> Result<Option<String>, CoreError> {
-    let Sides { view, restore, permissions } = sides;
+    let Sides { view, restore, permissions, .. } = sides;
     let id = restore.bucket_id();
-    let is_in_place = restore.row.paths.iter().all(|path| path.to.is_empty());
+    let is_in_place = restore.row.paths.iter().all(|path| restore.is_in_place(path));
     let margin = if is_in_place { Margin::RESTORE } else { Margin::default() };
     let check = || {
-        let used = usage::get(view, id, DirectoryId::ROOT)?;
-        let limits = BucketQuota::new(restore.address.volume.as_str(), &restore.bucket);
-        limits.check(view, &used, &tally.bucket.applied_to(&used), margin)?;
+        check_bucket(view, (&restore.address, &restore.bucket), tally.bucket, margin)?;
         for (&directory, growth) in tally.directories.iter().take(QUOTAS_MAX) {
             let mut used = usage::get(view, id, DirectoryId(directory))?;
             if let Some(lasting) = tally.quotas.get(&directory) {

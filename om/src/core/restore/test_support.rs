@@ -20,6 +20,7 @@ use crate::core::queries::read::{self, FoundKey};
 use crate::core::queries::walk::Walk;
 use crate::core::test_support::{CoreFixture, Outcome, SETTINGS, address, bucket, client, directory, name, put};
 use crate::core::{find_bucket, invariants};
+use crate::prepare::convert;
 use crate::tables::bucket::BucketRow;
 use crate::tables::grant::GrantRange;
 use crate::tables::key::{ChecksumRow, Content, Identity, KeyRow, MetaRow, Metadata, Pair};
@@ -42,6 +43,8 @@ pub type Contents = BTreeMap<String, Seen>;
 
 pub struct Bucket {
     pub fixture: CoreFixture,
+    /// The bucket that the methods use.
+    pub address: Address,
     /// The contents of each granted block, as the ID of the first block that had them.
     blocks: BTreeMap<u64, u64>,
     purged: BTreeSet<u64>,
@@ -49,6 +52,11 @@ pub struct Bucket {
 
 pub fn at() -> Address {
     address(&("vol".into(), "data".into()))
+}
+
+/// Returns the address of a second bucket, in another volume.
+pub fn second() -> Address {
+    address(&("far".into(), "second".into()))
 }
 
 pub fn admin() -> Caller {
@@ -75,15 +83,15 @@ pub fn from(snapshot: &str, paths: impl Into<Vec<om::RestorePath>>) -> om::Start
     om::StartRestore { snapshot: snapshot.into(), paths: paths.into(), ..Default::default() }
 }
 
-fn open(path: &str, mode: OpenMode) -> Command {
-    let (address, path, holder, metadata) = (at(), name(&encode(path)), "writer".into(), ObjectMetadata::default());
+fn open(address: Address, path: &str, mode: OpenMode) -> Command {
+    let (path, holder, metadata) = (name(&encode(path)), "writer".into(), ObjectMetadata::default());
     Command::OpenFile(OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 })
 }
 
 /// Returns a change of nothing. The path `/` is the bucket's root.
-fn no_attributes(path: &str) -> SetAttributes {
+fn no_attributes(address: Address, path: &str) -> SetAttributes {
     SetAttributes {
-        address: at(),
+        address,
         path: (path != "/").then(|| name(&encode(path))),
         mode: None,
         owner: None,
@@ -100,9 +108,21 @@ fn no_attributes(path: &str) -> SetAttributes {
 
 impl Bucket {
     pub fn new(seed: u64, layout: Layout) -> Self {
-        let mut this = Self { fixture: CoreFixture::new(seed), blocks: BTreeMap::new(), purged: BTreeSet::new() };
+        let mut this =
+            Self { fixture: CoreFixture::new(seed), address: at(), blocks: BTreeMap::new(), purged: BTreeSet::new() };
         this.run(Command::CreateBucket(bucket(at(), "alice", layout))).unwrap();
         this
+    }
+
+    /// Creates the [`second`] bucket, and switches to it.
+    pub fn add_second(&mut self, layout: Layout) -> &mut Self {
+        self.run(Command::CreateBucket(bucket(second(), "carol", layout))).unwrap();
+        self.switch(second())
+    }
+
+    pub fn switch(&mut self, address: Address) -> &mut Self {
+        self.address = address;
+        self
     }
 
     pub fn run(&mut self, command: Command) -> Outcome {
@@ -113,11 +133,11 @@ impl Bucket {
     }
 
     pub fn row(&self) -> BucketRow {
-        find_bucket(&self.fixture.store, &at()).unwrap()
+        find_bucket(&self.fixture.store, &self.address).unwrap()
     }
 
     pub fn update(&mut self, change: BucketChange) {
-        self.run(Command::UpdateBucket { address: at(), caller: admin(), change }).unwrap();
+        self.run(Command::UpdateBucket { address: self.address.clone(), caller: admin(), change }).unwrap();
     }
 
     pub fn find(&self, key: &str) -> Option<KeyRow> {
@@ -155,7 +175,7 @@ impl Bucket {
     fn put_blocks(&mut self, key: &str, count: usize, append: bool) -> Outcome {
         let replication = self.find(key).filter(|_| append).map_or(Replication::THREE, |row| row.replication());
         let (blocks, grants) = self.write(replication, count, &[]);
-        let empty = put(at(), &encode(key), "alice", "");
+        let empty = put(self.address.clone(), &encode(key), "alice", "");
         let intent = if append { Intent::Append { checksum: None } } else { empty.intent };
         let (data, length) =
             (Data::Blocks { blocks, grants: grants.clone(), shared: None }, count as u64 * BLOCK_LENGTH);
@@ -163,7 +183,7 @@ impl Bucket {
     }
 
     fn upload(&mut self, key: &str) -> Outcome {
-        let (address, key, metadata) = (at(), name(&encode(key)), ObjectMetadata::default());
+        let (address, key, metadata) = (self.address.clone(), name(&encode(key)), ObjectMetadata::default());
         let initiate = InitiateUpload { address, key: key.clone(), owner: "alice".into(), metadata, random: 7 };
         let Op::UploadInitiated(reply) = self.run(Command::InitiateUpload(initiate))? else { panic!("no upload") };
         let (upload, md5) = (UploadId::parse(&reply.upload).unwrap(), bytes::Bytes::from(vec![7; 16]));
@@ -172,7 +192,7 @@ impl Bucket {
             let commit = CommitPart {
                 shared: None,
                 holder: client(0),
-                address: at(),
+                address: self.address.clone(),
                 key: key.clone(),
                 upload,
                 part,
@@ -188,11 +208,18 @@ impl Bucket {
         }
         let parts = [1, 3].map(|part| om::CompletedPart { part, md5: md5.clone(), checksum: None }).into();
         let (checksum, expected_length, conditions) = Default::default();
-        let complete =
-            CompleteUpload { address: at(), key: key.clone(), upload, parts, checksum, expected_length, conditions };
+        let complete = CompleteUpload {
+            address: self.address.clone(),
+            key: key.clone(),
+            upload,
+            parts,
+            checksum,
+            expected_length,
+            conditions,
+        };
         let outcome = self.run(Command::CompleteUpload(complete));
         if outcome.is_err() {
-            self.run(Command::AbortUpload { address: at(), key, upload }).unwrap();
+            self.run(Command::AbortUpload { address: self.address.clone(), key, upload }).unwrap();
         }
         outcome
     }
@@ -203,15 +230,22 @@ impl Bucket {
         let copies = self.see(key, &row).blocks;
         let (blocks, grants) = self.write(replication, copies.len(), &copies);
         let (holder, key, generation) = (client(0), name(&encode(key)), row.client_generation());
-        let rewrite =
-            RewriteKey { holder, address: at(), key, generation, replication, blocks, grants: grants.clone() };
+        let rewrite = RewriteKey {
+            holder,
+            address: self.address.clone(),
+            key,
+            generation,
+            replication,
+            blocks,
+            grants: grants.clone(),
+        };
         self.commit(Command::RewriteKey(rewrite), &grants)
     }
 
     /// Appends a block to a file, and replaces its last block by a copy, as a writer does that merges small blocks.
     fn merge(&mut self, key: &str) -> Outcome {
         self.find(key).filter(|row| !row.content.slices.is_empty()).ok_or(ErrorCode::KeyNotFound)?;
-        self.run(open(key, OpenMode::Append))?;
+        self.run(open(self.address.clone(), key, OpenMode::Append))?;
         let last = self.see(key, &self.find(key).unwrap()).blocks.pop().unwrap();
         self.sync(key, &[last], true)
     }
@@ -222,7 +256,7 @@ impl Bucket {
         let (blocks, grants) = self.write(row.replication(), copies.len() + 1, copies);
         let sync = SyncFile {
             holder: client(0),
-            address: at(),
+            address: self.address.clone(),
             lease: row.identity.lease,
             offset: row.content.length - replaced * BLOCK_LENGTH,
             length: (replaced + 1) * BLOCK_LENGTH,
@@ -234,6 +268,7 @@ impl Bucket {
             epoch: 0,
             concat_id: 0,
             sets_time: None,
+            added: None,
             crc_format: None,
             members: 1,
         };
@@ -242,7 +277,7 @@ impl Bucket {
 
     /// Runs a step such as `put PATH TEXT` or `snap NAME`.
     pub fn step(&mut self, step: &str) -> Outcome {
-        let (address, caller) = (at(), admin());
+        let (address, caller) = (self.address.clone(), admin());
         let key = |path: &str| name(&encode(path));
         let command = match step.split_whitespace().collect::<Vec<_>>()[..] {
             ["put", path] => Command::CommitKey(put(address, &encode(path), "alice", "")),
@@ -271,15 +306,19 @@ impl Bucket {
             ["chmod", path, mode] => Command::SetAttributes(SetAttributes {
                 mode: Some(u32::from_str_radix(mode, 8).unwrap()),
                 group: Some(format!("group{mode}")),
-                ..no_attributes(path)
+                ..no_attributes(address, path)
             }),
             ["chown", path, owner] => {
                 let extended = vec![(format!("user.{owner}"), owner.to_owned().into())];
-                Command::SetAttributes(SetAttributes { owner: Some(owner.into()), extended, ..no_attributes(path) })
+                Command::SetAttributes(SetAttributes {
+                    owner: Some(owner.into()),
+                    extended,
+                    ..no_attributes(address, path)
+                })
             }
             ["touch", path, ms] => {
                 let (modified_ms, accessed_ms) = (ms.parse().ok(), ms.parse().ok().map(|ms: u64| ms + 1));
-                Command::SetAttributes(SetAttributes { modified_ms, accessed_ms, ..no_attributes(path) })
+                Command::SetAttributes(SetAttributes { modified_ms, accessed_ms, ..no_attributes(address, path) })
             }
             ["acl", path, user] => {
                 let change = AclChange::Set(vec![format!("user:{user}:r").parse().unwrap()]);
@@ -316,11 +355,17 @@ impl Bucket {
                 snapshottable: Some(false),
             }),
             [verb @ ("sync" | "close"), path] => return self.sync(path, &[], verb == "close"),
-            ["open", path] => open(path, OpenMode::Overwrite),
+            ["open", path] => open(address, path, OpenMode::Overwrite),
             ["merge", path] => return self.merge(path),
             ["concat", target, source] => {
                 let sources = vec![(key(source), self.find(source).ok_or(ErrorCode::KeyNotFound)?.client_generation())];
-                Command::ConcatFiles(ConcatFiles { address, target: key(target), sources, id: self.fixture.sequence })
+                Command::ConcatFiles(ConcatFiles {
+                    address,
+                    target: key(target),
+                    sources,
+                    id: self.fixture.sequence,
+                    keys: None,
+                })
             }
             ["allow", path, quota] => {
                 let (path, quota_names, snapshottable) = (key(path), quota.parse().ok(), Some(true));
@@ -410,7 +455,7 @@ impl Bucket {
                 metadata.metadata.properties = Some(PropertiesRow::read(&view, id, directory, &used).unwrap().into());
                 metadata.metadata.modified_ms = row.metadata.modified_ms;
                 metadata.metadata.entries_changed_ms =
-                    stat::status(&view, &at(), Some(&name(&encode(path)))).unwrap().modified_ms;
+                    stat::status(&view, &self.address, Some(&name(&encode(path)))).unwrap().modified_ms;
             } else if bucket.versioning() == Versioning::Off {
                 metadata.content.replication = row.target().unwrap_or_else(|| row.replication()).number();
             }
@@ -427,7 +472,9 @@ impl Bucket {
     }
 
     fn request(&self, wire: om::StartRestore) -> Result<Request, ozone_common::Error> {
-        Ok(Request::new(at(), wire)?.choose_snapshot(&self.fixture.view(), self.fixture.now_ms)?)
+        let other = wire.other_bucket.as_ref().map(|other| convert::address(other.bucket.clone()).unwrap());
+        Ok(Request::new(self.address.clone(), other, wire)?
+            .choose_snapshot(&self.fixture.view(), self.fixture.now_ms)?)
     }
 
     /// Returns the last page of a dry run, with the changes of all pages.
@@ -452,12 +499,16 @@ impl Bucket {
     }
 
     pub fn next_steps(&self, id: u64) -> Vec<RestoreCommand> {
-        plan::next_steps(&self.fixture.view(), &SETTINGS, (BucketId(self.row().id), id), None).unwrap()
+        self.try_next_steps(id).unwrap()
+    }
+
+    pub fn try_next_steps(&self, id: u64) -> Result<Vec<RestoreCommand>, ozone_common::Error> {
+        Ok(plan::next_steps(&self.fixture.view(), &SETTINGS, (BucketId(self.row().id), id), None)?)
     }
 
     pub fn status(&self, id: u64) -> om::RestoreStatus {
         let request = om::GetRestore { id, skipped_limit: 1000, ..Default::default() };
-        record::get(&self.fixture.store, &admin(), &at(), &request).unwrap()
+        record::get(&self.fixture.store, &admin(), &self.address, &request).unwrap()
     }
 
     pub fn finish(&mut self, id: u64) -> om::RestoreStatus {

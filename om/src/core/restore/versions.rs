@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use ozone_common::id::BucketId;
 use ozone_kvstore::{Direction, Read};
 
 use super::sides::{Place, Side, Sides};
@@ -30,8 +31,11 @@ pub(super) const ERASED: &str = "its version of that time was erased, and no sna
 
 impl Sides<'_> {
     /// Returns a key's versions and delete markers, beginning with the current version.
-    fn versions(&self, name: &[u8]) -> Result<impl Iterator<Item = ozone_kvstore::Result<VersionRow>>, CoreError> {
-        let id = self.restore.bucket_id();
+    fn versions(
+        &self,
+        id: BucketId,
+        name: &[u8],
+    ) -> Result<impl Iterator<Item = ozone_kvstore::Result<VersionRow>>, CoreError> {
         let current = key::get(self.view, id, name)?.map(VersionRow::current);
         let rows = self.view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)?;
         Ok(current.map(Ok).into_iter().chain(rows.map(|entry| decode(version::TABLE, entry?.1))))
@@ -59,7 +63,7 @@ impl Sides<'_> {
 
     /// Describes the version whose period contains `time_ms`. Also returns its row, if that has the period.
     fn period_at(&self, name: &[u8], time_ms: u64) -> Result<Option<(KeyRow, Option<KeyRow>)>, CoreError> {
-        let id = self.restore.bucket_id();
+        let id = self.restore.source_id();
         let stored = |row: KeyRow| (described(&row), Some(row).filter(|row| !row.is_hidden()));
         if let Some(current) = key::get(self.view, id, name)?.filter(|row| row.identity.current_from_ms <= time_ms) {
             return Ok(Some(stored(current)));
@@ -77,7 +81,7 @@ impl Sides<'_> {
     }
 
     fn find_version(&self, name: &[u8], is_wanted: impl Fn(&KeyRow) -> bool) -> Result<Option<KeyRow>, CoreError> {
-        for version in self.versions(name)? {
+        for version in self.versions(self.restore.source_id(), name)? {
             let version = version?;
             if !version.is_marker() && version.row.as_ref().is_some_and(&is_wanted) {
                 return Ok(version.row);
@@ -95,7 +99,7 @@ impl Sides<'_> {
         if let Some(row) = self.find_version(name, |row| !row.is_hidden() && is_wanted(row))? {
             return Ok(Some((row, Place::Version)));
         }
-        let (view, id) = (self.view, self.restore.bucket_id());
+        let (view, id) = (self.view, self.restore.source_id());
         for entry in view.scan_prefix(past::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
             let PastRow { row, removed, .. } = decode(past::TABLE, entry?.1)?;
             let Some(row) = row.filter(&is_wanted) else { continue };
@@ -110,13 +114,13 @@ impl Sides<'_> {
         Ok(None)
     }
 
-    /// Returns whether a command after `sequence` has changed what clients see of a key in a versioned bucket.
+    /// Returns whether a command after `sequence` has changed what clients see of a key in the restore's versioned bucket.
     pub(super) fn has_new_period(&self, name: &[u8], sequence: u64) -> Result<bool, CoreError> {
         // A version that becomes current again has a new `since`, as has one that is converted.
         let is_new = |row: &KeyRow| {
             row.identity.generation > sequence || row.identity.since > sequence.max(row.content.rewritten)
         };
-        for version in self.versions(name)?.take(2) {
+        for version in self.versions(self.restore.bucket_id(), name)?.take(2) {
             let VersionRow { row, removed } = version?;
             if row.as_ref().is_some_and(is_new) || removed != u64::MAX && removed > sequence {
                 return Ok(true);

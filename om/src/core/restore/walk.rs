@@ -13,6 +13,7 @@ use super::change::{Change, Kind, Parent};
 use super::changed::{self, Names};
 use super::confirmed::{self, Since};
 use super::moves::{MovesBack, Within};
+use super::other_bucket::OtherBucket;
 use super::sides::{Level, Pair, Shape, Side, Sides, directory_prefix};
 use super::versions::ERASED;
 use super::without_slash;
@@ -106,7 +107,7 @@ impl<'a> Walk<'a> {
         let index = position.index as usize;
         let shape = Shape::of(restore, path);
         let top = sides.top(path)?;
-        let is_in_place = path.to.is_empty();
+        let is_in_place = restore.is_in_place(path);
         let id_of = |side| directory(side).map(|side| DirectoryId(side.row.identity.directory));
         let within = match id_of(&top.pair.source) {
             _ if !is_in_place || path.keep_new || restore.is_versioned() => None,
@@ -120,6 +121,7 @@ impl<'a> Walk<'a> {
             missing: top.missing,
             missing_rows: source_rows.skip(top.source_ancestors.len().saturating_sub(top.missing)).collect(),
             lasting: top.pair.source.is_none().then_some(top.source_ancestors.len()),
+            created_by: None,
         };
         let mut walk = Self {
             sides,
@@ -205,6 +207,7 @@ impl<'a> Walk<'a> {
     /// Returns whether the directories above the last change already are as it will find them.
     pub fn is_settled(&self, change: &Change) -> bool {
         let is_settled = |Frame { pair, origin, .. }: &Frame| match (directory(&pair.source), directory(&pair.before)) {
+            (Some(_), Some(_)) if self.sides.restore.other.is_some() => true,
             (Some(source), Some(before)) => {
                 origin.is_none() && !self.sides.restore.changes_row(&before.row, &source.row)
             }
@@ -228,8 +231,8 @@ impl<'a> Walk<'a> {
             return Some(format!("its path exceeds {PATH_LENGTH_MAX} bytes"));
         }
         let origin = [&self.path.path[..], path.get(self.path.target().len()..).unwrap_or_default()].concat();
-        let sides = directories.into_iter().zip([&origin[..], path]).filter_map(|(side, path)| Some((side?, path)));
-        let mut checks = sides.map(|(side, path)| self.sides.require_listable(&side.row, path));
+        let sides = directories.into_iter().zip([(self.sides.source(), &origin[..]), (self.sides.before(), path)]);
+        let mut checks = sides.filter_map(|(side, (state, path))| Some(state.require_listable(&side?.row, path)));
         checks.find_map(Result::err).map(|error| ozone_common::Error::from(error).message)
     }
 
@@ -269,6 +272,7 @@ impl<'a> Walk<'a> {
             Arc::new(Parent {
                 id: frame.pair.before.as_ref().and_then(|side| side.row.directory_id()),
                 like: directory(&frame.pair.source).map(|side| restore.with_owner(index, side.row.clone())),
+                created_by: restore.before.filter(|_| restore.other.is_some()),
                 ..Parent::default()
             })
         });
@@ -305,7 +309,7 @@ impl<'a> Walk<'a> {
         if self.frame().children.is_empty()
             && let Some(level) = self.level()
         {
-            let is_same = level.source == level.before;
+            let is_same = level.source == level.before && self.sides.restore.other.is_none();
             if is_same && self.changed.is_none() {
                 self.changed = Some(changed::names(self.sides.view, self.sides.restore, |it| self.is_smaller(it))?);
             }
@@ -362,6 +366,9 @@ impl<'a> Walk<'a> {
         }
         let delete = |before: &Side| Kind::Delete { before: before.row.clone() };
         let put = |source: &Side, before: Option<&Side>| {
+            if let Some(other) = &restore.other {
+                return self.copy(other, source, before.map(|before| &before.row));
+            }
             let source = Side { row: restore.with_owner(self.index, source.row.clone()), ..source.clone() };
             // A snapshot has the data from before a wrong default gave it a key that its readers may lack.
             let is_kept = |before: &KeyRow| {
@@ -399,12 +406,29 @@ impl<'a> Walk<'a> {
         Ok(kind.map(|kind| (kind, is_directory)))
     }
 
+    /// Returns the change that puts an entry of another bucket in the place of `before`, which is of the same type.
+    fn copy(&self, other: &OtherBucket, source: &Side, before: Option<&KeyRow>) -> Option<Kind> {
+        let with_row = |row| Side { name: source.name.clone(), row, place: source.place };
+        match before {
+            // An existing directory keeps its attributes, but S3 must show it if it shows the source.
+            Some(before) if before.is_directory() => {
+                (before.identity.implicit && !source.row.identity.implicit).then(|| {
+                    let mut explicit = before.clone();
+                    explicit.identity.implicit = false;
+                    Kind::Update { source: with_row(explicit), before: before.clone() }
+                })
+            }
+            Some(before) if self.sides.restore.is_copy_of(other, before, &source.row) => None,
+            _ => Some(Kind::Put { source: with_row(other.inherited(source.row.clone())), before: before.cloned() }),
+        }
+    }
+
     /// Returns the [complete](Sides::complete) directories of the current entry, if its source is one.
     fn directories(&self) -> Result<Option<(Side, Option<Side>)>, CoreError> {
         let (sides, Pair { source, before, .. }) = (self.sides, &self.frame().pair);
         let Some(source) = directory(source) else { return Ok(None) };
-        let before = directory(before).map(|before| sides.complete(before, sides.restore.before)).transpose()?;
-        Ok(Some((sides.complete(source, sides.restore.snapshot())?, before)))
+        let before = directory(before).map(|before| sides.complete(before, sides.before())).transpose()?;
+        Ok(Some((sides.complete(source, sides.source())?, before)))
     }
 
     fn time(&self) -> Result<Option<Kind>, CoreError> {

@@ -3,8 +3,20 @@
 use ozone_common::time::Utc;
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response};
 
-/// The change of a restore that covers all keys whose paths start with its resource.
+use crate::prepare::convert;
+
+/// Begins the change of a restore that covers all keys whose paths start with its resource.
 pub const PREFIX_RESTORE: &str = "restore by prefix";
+
+/// Returns the change of one path of a restore. It names the source if that is in another bucket.
+pub(super) fn restored(request: &om::StartRestore, path: &om::RestorePath) -> String {
+    let Some(source) = request.other_bucket.as_ref().and_then(|other| convert::address(other.bucket.clone()).ok())
+    else {
+        return if path.is_prefix { PREFIX_RESTORE.to_owned() } else { String::new() };
+    };
+    let verb = if path.is_prefix { PREFIX_RESTORE } else { "restore" };
+    format!("{verb} from /{}/{}/{}", source.volume, source.bucket, String::from_utf8_lossy(&path.path))
+}
 
 /// Returns the change that a request asks for, or `None` if its operation and resource tell it.
 pub(super) fn requested(op: &Op) -> Option<String> {

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use ozone_proto::om::v1::{self as om, apply_mirror::Step, om_request::Op};
 
-use super::change::{self, PREFIX_RESTORE};
+use super::change;
 use crate::prepare::convert;
 
 /// The items of a batch, or the version or change that a request for one resource names.
@@ -46,9 +46,11 @@ impl Items {
                 if request.undo == 0 =>
             {
                 let paths = request.paths.iter().filter(|path| !path.target().is_empty());
-                let changes = paths.clone().map(|path| if path.is_prefix { PREFIX_RESTORE } else { "" });
-                let targets = Self::keys(&request.bucket, paths.map(om::RestorePath::target));
-                Self { changes: changes.map(str::to_owned).collect(), ..targets }
+                let mut changes = Vec::from_iter(paths.clone().map(|path| change::restored(request, path)));
+                if changes.is_empty() && request.other_bucket.is_some() {
+                    changes.push(change::restored(request, &om::RestorePath::default()));
+                }
+                Self { changes, ..Self::keys(&request.bucket, paths.map(om::RestorePath::target)) }
             }
             Op::ApplyMirror(request) => Self::mirrored(request),
             _ => return Self { changes: Vec::from_iter(change::requested(op)), ..Self::default() },
@@ -131,6 +133,11 @@ mod tests {
             let found = items.resources().enumerate().map(|(index, name)| format!("{name}@{}", items.version(index)));
             assert_eq!(Vec::from_iter(found).join(" "), expected);
         }
+        let whole =
+            om::StartRestore { bucket: at("lake"), ..Default::default() }.with_other_bucket(at("pond").unwrap());
+        let part = om::StartRestore { paths: vec![path("a", "b")], ..whole.clone() };
+        assert_eq!(Items::of(&Op::StartRestore(whole)).change(0), "restore from /vol/pond/");
+        assert_eq!(Items::of(&Op::StartRestore(part)).change(0), "restore from /vol/pond/a");
         assert_eq!(Items::of(&delete("lake", DELETE_KEYS_MAX)).resources().len(), DELETE_KEYS_MAX);
     }
 }

@@ -167,11 +167,12 @@ impl Policies {
     pub(super) fn covers(
         &self,
         view: &NamespaceView<'_>,
+        term: u64,
         need: &Need,
         has_other_grant: impl FnOnce() -> Result<bool, CoreError>,
     ) -> Result<bool, CoreError> {
         let Some(check) = &self.0 else { return Ok(true) };
-        let Some(evaluator) = check.evaluator(view, 0)? else { return Ok(true) };
+        let Some(evaluator) = check.evaluator(view, term)? else { return Ok(true) };
         let verdict = evaluator.evaluate(need)?;
         Ok(verdict == Verdict::Allowed || check.refusal(verdict).is_none() && has_other_grant()?)
     }
@@ -209,14 +210,14 @@ impl Policies {
 
 /// Fails if a policy denies `action` on the SSE-KMS key `key`. Only the scope of a bucket includes its policy.
 pub(crate) fn check_key(
-    view: &NamespaceView<'_>,
+    (view, term): (&NamespaceView<'_>, u64),
     (subject, buckets): (&Subject, &BucketRulesCache),
     scope: Scope,
     action: ServiceAction,
     key: &str,
 ) -> Result<(), CoreError> {
     let needs = Needs::new(scope);
-    let evaluator = Evaluator::new(view, 0, subject, &needs, buckets)?;
+    let evaluator = Evaluator::new(view, term, subject, &needs, buckets)?;
     let Some(reason) = evaluator.and_then(|evaluator| evaluator.key_refusal(action, key)) else { return Ok(()) };
     let text = format!("user `{}` may not perform {action} with the key `{key}`: {reason}", subject.principal.user);
     Err(Error::new(ErrorCode::PermissionDenied, text).into())
