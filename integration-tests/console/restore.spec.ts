@@ -156,6 +156,16 @@ test("a key, a prefix and a folder are restored, in place or to another path", a
   await submit(page, "Undo");
   await restore(page, "1 replaced", "Undo restore");
   await check({ "copy/a1": "edited" });
+
+  await cluster.s3("PUT", "parts-elsewhere");
+  await button(page, "Restore this folder").click();
+  await page.getByLabel("Restore to another bucket").fill("/s3v/parts-elsewhere");
+  await restore(page, "2 created");
+  await expect(dialog(page)).toContainText("monday in /s3v/parts");
+  expect(await contents(cluster, "parts-elsewhere")).toEqual({ "logs/a1": "old", "logs/b1": "old" });
+  await submit(page, "Undo");
+  await restore(page, "2 deleted", "Undo restore");
+  expect(await contents(cluster, "parts-elsewhere")).toEqual({});
 });
 
 test.describe("in another time zone", () => {

@@ -104,6 +104,33 @@ fn restore_is_planned_made_listed_and_undone() {
 }
 
 #[test]
+fn restore_into_another_bucket_outlives_its_source() {
+    let cluster = &Cluster::shared();
+    damaged_bucket(cluster, "across");
+    let large = "0123456789abcdef".repeat(1 << 16);
+    put(cluster, "/across/data/dir/large", &large);
+    ok(cluster, "sh snapshot create /across/data later");
+    ok(cluster, "sh bucket create /across/other");
+    let whole = "sh snapshot restore /across/data --from good --to /across/other";
+    let plan = ok(cluster, &format!("{whole} --dry-run"));
+    assert!(plan.starts_with("dry run: /across/data to /across/other from snapshot good"), "{plan}");
+    let text = ok(cluster, whole);
+    assert_eq!([cat(cluster, "/across/other/a"), cat(cluster, "/across/other/dir/b")], ["old a", "old b"]);
+    assert_fails(cluster, whole, 1, "is not empty");
+    run(with_path(cluster, "bash").args(["-c", text.lines().last().unwrap()]));
+    assert_eq!(ok(cluster, "fs -ls /across/other"), "");
+
+    let result = json(cluster, "sh snapshot restore /across/data/dir --from later --to /across/other/kept");
+    assert_eq!([&result["state"], &result["sourceBucket"]], ["DONE", "/across/data"]);
+    let list = ok(cluster, "sh snapshot restores list /across/other");
+    assert!(list.contains("/across/data/dir/ to ./kept/"), "{list}");
+    ok(cluster, "sh snapshot delete /across/data good");
+    ok(cluster, "sh snapshot delete /across/data later");
+    ok(cluster, "sh bucket delete /across/data --recursive --yes");
+    assert!(cat(cluster, "/across/other/kept/large") == large);
+}
+
+#[test]
 fn bad_restores_are_refused_before_any_change() {
     let cluster = &Cluster::shared();
     damaged_bucket(cluster, "refused");
@@ -112,7 +139,8 @@ fn bad_restores_are_refused_before_any_change() {
         ("/refused/data", 2, "--from"),
         ("/refused/data --from good --as-of 3pm", 2, "cannot be used with"),
         ("/refused/data/a /refused/other/a --from good", 2, "different buckets"),
-        ("/refused/data/a --from good --to /refused/other/a", 2, "a restore stays in its bucket"),
+        ("/refused/data/a --from good --to /refused/other/a", 3, "BUCKET_NOT_FOUND"),
+        ("/refused/data/a --from good --to o3://localhost:1/refused/other/a", 2, "a restore stays in its cluster"),
         ("/refused/data/dir --from good --to /refused/data", 2, "--to needs a path"),
         ("/refused/data/.snapshot/good/a --from good", 2, "without `.snapshot/NAME`"),
         ("/refused/data --as-of 01/02/2027", 2, "is ambiguous"),

@@ -62,7 +62,7 @@ impl Job {
     /// Returns a usage error if `bucket` is not the address of a bucket.
     pub fn new(bucket: &Address, source: Source, paths: Vec<om::RestorePath>, output: Output) -> Result<Self> {
         let bucket = Bucket::new(bucket)?;
-        let subject = output::subject(&bucket, &paths);
+        let subject = output::subject(&bucket, None, &paths);
         let mut request = om::StartRestore { bucket: bucket.address(), paths, ..Default::default() };
         match &source {
             Source::Snapshot(name) => request.snapshot.clone_from(name),
@@ -86,8 +86,14 @@ impl Job {
         }
         let request = connection.client.undo_request(&connection.context(), bucket.require_bucket()?, &undone).await;
         let target = |path: om::RestorePath| om::RestorePath { path: path.target().clone(), ..path };
-        let subject = output::subject(&job.bucket, &undone.paths.into_iter().map(target).collect::<Vec<_>>());
+        let subject = output::subject(&job.bucket, None, &undone.paths.into_iter().map(target).collect::<Vec<_>>());
         Ok(Self { subject, request: request.with_context(failure)?, ..job })
+    }
+
+    /// Makes the restore take its snapshot or its time from `bucket`.
+    pub fn with_other_bucket(self, bucket: om::BucketAddress) -> Self {
+        let subject = output::subject(&self.bucket, Some(&bucket), &self.request.paths);
+        Self { subject, request: self.request.with_other_bucket(bucket), ..self }
     }
 
     /// Makes the restore use `snapshot`, which an earlier plan has selected for its time.

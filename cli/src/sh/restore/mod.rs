@@ -56,7 +56,10 @@ pub struct RestoreArgs {
     paths: Vec<Address>,
     #[command(flatten)]
     source: SourceArgs,
-    /// Restore to this path in the same bucket, as /VOLUME/BUCKET/PATH, and leave the original as it is
+    /// Restore to this path, as /VOLUME/BUCKET/PATH, and leave the original as it is
+    ///
+    /// In another bucket, the restored keys are your copies, and /VOLUME/BUCKET alone keeps their paths. The restore
+    /// then belongs to that bucket.
     #[arg(long, value_name = "PATH", value_parser = address::parser())]
     to: Option<Address>,
     /// Replace the contents of the path of --to, if it exists
@@ -115,38 +118,42 @@ fn split(address: &Address) -> Result<(Address, Bytes)> {
 impl RestoreArgs {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let (bucket, paths) = self.paths()?;
-        let job = Job::new(&bucket, self.source.parse()?, paths, output)?;
+        let (bucket, target, paths) = self.paths()?;
+        let job = Job::new(&target, self.source.parse()?, paths, output)?;
+        let job = if target == bucket { job } else { job.with_other_bucket(bucket.require_bucket()?) };
         with_om(cluster, &bucket, async |connection| self.start.run(&connection, job).await)
     }
 
-    /// Returns the bucket and the paths in it.
-    fn paths(&self) -> Result<(Address, Vec<om::RestorePath>)> {
+    /// Returns the bucket of the source, that of the target, and the paths.
+    fn paths(&self) -> Result<(Address, Address, Vec<om::RestorePath>)> {
         let (buckets, paths): (Vec<_>, Vec<_>) = self.paths.iter().map(split).collect::<Result<_>>()?;
         let bucket = buckets.first().cloned().unwrap_or_default();
         if let Some(other) = buckets.iter().find(|other| **other != bucket) {
             bail!(Usage(format!("{bucket} and {other} are different buckets; restore each with its own command")));
         }
-        let to = self.to.as_ref().map(|to| self.target(&bucket, to)).transpose()?.unwrap_or_default();
+        let (target, to) = match &self.to {
+            Some(to) => self.target(&bucket, to)?,
+            None => (bucket.clone(), Bytes::new()),
+        };
         let Self { keep_new, overwrite, prefix: is_prefix, .. } = *self;
         let paths =
             paths.into_iter().map(|path| om::RestorePath { path, to: to.clone(), keep_new, overwrite, is_prefix });
-        Ok((bucket, paths.collect()))
+        Ok((bucket, target, paths.collect()))
     }
 
-    fn target(&self, bucket: &Address, to: &Address) -> Result<Bytes> {
+    fn target(&self, bucket: &Address, to: &Address) -> Result<(Address, Bytes)> {
         ensure!(self.paths.len() == 1, Usage("--to needs exactly one path to restore".into()));
-        let is_same_om = to.om.is_none() || to.om == bucket.om;
         ensure!(
-            is_same_om && (&to.volume, &to.bucket) == (&bucket.volume, &bucket.bucket),
-            Usage(format!(
-                "--to {to} is not in the bucket {bucket}, and a restore stays in its bucket; restore to {bucket}/PATH, \
-                 or copy the keys from {bucket}/.snapshot/NAME"
-            ))
+            to.om.is_none() || to.om == bucket.om,
+            Usage(format!("--to {to} names another OM than {bucket}, and a restore stays in its cluster"))
         );
+        let (target, path) = split(&Address { om: bucket.om.clone(), ..to.clone() })?;
         // The OM would read an empty target as the path's own place.
-        ensure!(to.key.is_some(), Usage(format!("--to needs a path in the bucket, as {bucket}/PATH")));
-        Ok(split(to)?.1)
+        ensure!(
+            target != *bucket || !path.is_empty(),
+            Usage(format!("--to needs a path in the bucket, as {bucket}/PATH"))
+        );
+        Ok((target, path))
     }
 }
 

@@ -42,15 +42,29 @@ impl fmt::Display for Source {
     }
 }
 
-/// Describes the paths of a restore, with their targets.
-pub fn subject(bucket: &Bucket, paths: &[om::RestorePath]) -> String {
-    describe_paths(paths, |path| render::name(&bucket.join(path)))
+/// Describes the paths of a restore, with their targets. `other` is the source's bucket, if it is not `bucket`.
+pub fn subject(bucket: &Bucket, other: Option<&om::BucketAddress>, paths: &[om::RestorePath]) -> String {
+    describe_paths(other, paths, |path| render::name(&bucket.join(path)))
 }
 
-fn describe_paths(paths: &[om::RestorePath], name: impl Fn(&[u8]) -> String) -> String {
+fn bucket_name(address: &om::BucketAddress) -> String {
+    format!("/{}/{}", address.volume, address.bucket)
+}
+
+fn describe_paths(
+    other: Option<&om::BucketAddress>,
+    paths: &[om::RestorePath],
+    name: impl Fn(&[u8]) -> String,
+) -> String {
     let describe = |it: &om::RestorePath| {
-        let name = |path: &[u8]| name(path) + if it.is_prefix { "*" } else { "" };
-        if *it.target() == it.path { name(&it.path) } else { format!("{} to {}", name(&it.path), name(&it.to)) }
+        let star = if it.is_prefix { "*" } else { "" };
+        let from = match other {
+            Some(other) if it.path.is_empty() => bucket_name(other),
+            Some(other) => format!("{}/{}", bucket_name(other), render::name(&it.path)),
+            None if *it.target() == it.path => return name(&it.path) + star,
+            None => name(&it.path),
+        };
+        format!("{from}{star} to {}{star}", name(it.target()))
     };
     if paths.is_empty() { name(b"") } else { paths.iter().map(describe).collect::<Vec<_>>().join(", ") }
 }
@@ -80,8 +94,9 @@ fn moment(selected: &om::RestoreSource, requested: Option<&Source>) -> String {
 
 /// Returns the line that says what a restore restores, and from where.
 pub fn heading(bucket: &Bucket, info: &om::RestoreStatus, requested: Option<&Source>) -> String {
-    let source = source(&info.source.clone().unwrap_or_default(), requested);
-    format!("restore {}: {} {source}", info.id, subject(bucket, &info.paths))
+    let selected = info.source.clone().unwrap_or_default();
+    let subject = subject(bucket, selected.bucket.as_ref(), &info.paths);
+    format!("restore {}: {subject} {}", info.id, source(&selected, requested))
 }
 
 /// Lists the kinds of change that occur, as `created: 2, deleted: 1 (6 B restored)`.
@@ -160,7 +175,7 @@ pub fn table(restores: &[om::RestoreStatus]) -> String {
                 (id, _) => format!("undo of {id}"),
             },
             format!("{done}/{planned}"),
-            describe_paths(&info.paths, |path| format!("./{}", render::name(path))),
+            describe_paths(source.bucket.as_ref(), &info.paths, |path| format!("./{}", render::name(path))),
         ]
     };
     render::table(&columns, restores.iter().map(row))
@@ -275,6 +290,9 @@ struct SourceJson<'a> {
     /// The time of `--as-of`, as it was understood.
     #[serde(skip_serializing_if = "Option::is_none")]
     as_of: Option<String>,
+    /// The bucket whose state is restored, if it is not the restore's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_bucket: Option<String>,
     /// The time whose state is restored.
     moment: Option<String>,
     snapshot: Option<&'a str>,
@@ -292,6 +310,7 @@ impl<'a> SourceJson<'a> {
     fn new(selected: Option<&'a om::RestoreSource>, requested: Option<&Source>) -> Self {
         Self {
             as_of: requested.and_then(Source::time).map(ToString::to_string),
+            source_bucket: selected.and_then(|it| it.bucket.as_ref()).map(bucket_name),
             moment: selected.and_then(|it| render::optional_time(it.moment_ms())),
             snapshot: selected.and_then(|it| if_set(&it.snapshot)),
             snapshot_time: selected.and_then(|it| render::optional_time(it.snapshot_created_ms)),

@@ -44,7 +44,7 @@ struct RestorePath {
     /// A key, a directory, or a prefix that ends with `/`. Empty for the whole bucket.
     #[schema(example = "2026/")]
     path: String,
-    /// Where to restore it, in the same bucket. The default is its own place.
+    /// Where to restore it, in the restore's bucket. The default is the same path.
     to: Option<String>,
     /// Keep the keys that the source lacks, instead of deleting them.
     #[serde(default)]
@@ -69,6 +69,14 @@ impl From<om::RestorePath> for RestorePath {
     }
 }
 
+/// Another bucket than that of the restore.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct RestoreBucket {
+    volume: String,
+    bucket: String,
+}
+
 /// What to restore. Exactly one of `snapshot`, `asOf` and `undo` is required.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -79,6 +87,9 @@ struct RestoreRequest {
     snapshot: Option<String>,
     /// Restore the versions that were current then or, without a history of that time, the latest snapshot up to it.
     as_of: Option<Time>,
+    /// The bucket that has the snapshot or the versions, if it is another one. The restored keys are then the caller's
+    /// copies.
+    source_bucket: Option<RestoreBucket>,
     /// The ID of a restore to undo. Its targets return to their state before it. This excludes `paths`.
     undo: Option<String>,
     /// The paths, whose targets must not overlap. The default is the whole bucket.
@@ -100,11 +111,17 @@ impl RestoreRequest {
             (Some(snapshot), None, None) => om::StartRestore { snapshot, ..request },
             // To the OM, 0 means that no time is given.
             (None, Some(Time(ms)), None) => om::StartRestore { as_of_ms: ms.max(1), ..request },
-            (None, None, Some(id)) if request.paths.is_empty() => undo(state, caller, path, parse_id(&id)?).await?,
+            (None, None, Some(id)) if request.paths.is_empty() && self.source_bucket.is_none() => {
+                undo(state, caller, path, parse_id(&id)?).await?
+            }
             _ => {
-                let text = "give one of `snapshot`, `asOf` and `undo`, and no `paths` with `undo`";
+                let text = "give one of `snapshot`, `asOf` and `undo`, and no `paths` or `sourceBucket` with `undo`";
                 return Err(ApiError::bad_request(text));
             }
+        };
+        let request = match self.source_bucket {
+            Some(RestoreBucket { volume, bucket }) => request.with_other_bucket(om::BucketAddress { volume, bucket }),
+            None => request,
         };
         Ok(om::StartRestore { confirmation: confirmation.into(), ..request })
     }
@@ -124,6 +141,8 @@ async fn undo(state: &State, caller: &Caller, path: &BucketPath, id: u64) -> Res
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct RestoreSource {
+    /// The bucket whose state is restored, if it is not the restore's.
+    bucket: Option<RestoreBucket>,
     /// The time whose state is restored.
     moment: Time,
     /// The snapshot, as `NAME` or `DIR/NAME`. Null if versions are used.
@@ -144,6 +163,7 @@ impl From<om::RestoreSource> for RestoreSource {
     fn from(source: om::RestoreSource) -> Self {
         Self {
             moment: Time(source.moment_ms()),
+            bucket: source.bucket.map(|om::BucketAddress { volume, bucket }| RestoreBucket { volume, bucket }),
             snapshot: non_empty(source.snapshot),
             snapshot_created: Time::optional(source.snapshot_created_ms),
             versions_as_of: Time::optional(source.versions_as_of_ms),

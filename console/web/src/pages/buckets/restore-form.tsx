@@ -106,16 +106,31 @@ function parseLocalTime(text: string): string | undefined {
   return Number.isNaN(time.getTime()) ? undefined : time.toISOString();
 }
 
+/** Parses `/VOLUME/BUCKET`. The empty text stands for `own`. */
+function parseBucket(text: string, own: Address): Address | undefined {
+  if (text === "") return own;
+  const [, volume, bucket] = /^\/?([^/]+)\/([^/]+)\/?$/.exec(text) ?? [];
+  return volume && bucket ? { volume, bucket } : undefined;
+}
+
 interface Props {
   path: Address;
   subject: Subject;
-  onStart: (restore: Restore) => void;
+  /** Receives the restore, and the bucket that it changes. */
+  onStart: (restore: Restore, bucket: Address) => void;
   onClose: () => void;
 }
 
 export function RestoreForm({ path, subject, onStart, onClose }: Props) {
   const { snapshot, undo, isPrefix } = subject;
-  const [form, setForm] = useState({ time: "", path: subject.path ?? "", to: "", keepNew: false, overwrite: false });
+  const [form, setForm] = useState({
+    time: "",
+    path: subject.path ?? "",
+    bucket: "",
+    to: "",
+    keepNew: false,
+    overwrite: false,
+  });
   const field = <K extends keyof typeof form>(name: K) => ({
     value: form[name],
     onChange: (value: (typeof form)[K]) => setForm({ ...form, [name]: value }),
@@ -123,17 +138,22 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
   const isByTime = snapshot === undefined && undo === undefined;
   const asOf = parseLocalTime(form.time);
   const { keepNew, to } = form;
-  const paths = [{ path: form.path, isPrefix, keepNew, to, overwrite: to !== "" && form.overwrite }];
+  const typedBucket = parseBucket(form.bucket, path);
+  const target = typedBucket ?? path;
+  const sourceBucket = target.volume === path.volume && target.bucket === path.bucket ? undefined : path;
+  const isElsewhere = to !== "" || sourceBucket !== undefined;
+  const paths = [{ path: form.path, isPrefix, keepNew, to, overwrite: isElsewhere && form.overwrite }];
   // Without a slash, a directory's snapshot of the same name would take precedence over the bucket's.
   const fullName = snapshot?.includes("/") === false ? `/${snapshot}` : snapshot;
-  const body: Request = undo ? { undo: undo.id } : { snapshot: fullName, asOf, paths };
+  const body: Request = undo ? { undo: undo.id } : { snapshot: fullName, asOf, sourceBucket, paths };
   const needsTime = isByTime && asOf === undefined;
+  const isComplete = !needsTime && typedBucket !== undefined;
 
-  const { plan, error } = useDryRun(path, needsTime ? undefined : body);
+  const { plan, error } = useDryRun(target, isComplete ? body : undefined);
   const changesNeeded = plan?.next === null ? 1 : CHANGES_AWAITED;
-  const isReady = plan !== undefined && !plan.refusal && plan.counts.total >= changesNeeded;
+  const isReady = isComplete && plan !== undefined && !plan.refusal && plan.counts.total >= changesNeeded;
   const start = async () =>
-    onStart(await api.post(RESTORES, { path, body: { ...body, confirmation: plan?.confirmation } }));
+    onStart(await api.post(RESTORES, { path: target, body: { ...body, confirmation: plan?.confirmation } }), target);
   const targets = undo?.paths.map(({ path, to, isPrefix }) => ({ path: to ?? path, isPrefix }));
 
   return (
@@ -157,8 +177,11 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
         <Notice tone="warning">This also reverts what clients have changed in these paths since the restore.</Notice>
       ) : (
         <>
-          <TextField label="Restore to another path" placeholder="Its own place" {...field("to")} />
-          {to !== "" && <Checkbox label="Replace what that path contains" {...field("overwrite")} />}
+          <div class="fields">
+            <TextField label="Restore to another bucket" placeholder="/VOLUME/BUCKET" {...field("bucket")} />
+            <TextField label="Restore to another path" placeholder="The same path" {...field("to")} />
+          </div>
+          {isElsewhere && <Checkbox label="Replace what that path contains" {...field("overwrite")} />}
           <Checkbox
             label="Keep new objects"
             hint="Otherwise, objects created since are deleted."
@@ -168,7 +191,8 @@ export function RestoreForm({ path, subject, onStart, onClose }: Props) {
       )}
       <section class="stack dry-run" aria-label="Dry run">
         {needsTime && <p class="muted">Enter a time to see what would change.</p>}
-        {!needsTime && !plan && !error && <Loading />}
+        {!typedBucket && <p class="muted">Enter the bucket as /VOLUME/BUCKET.</p>}
+        {isComplete && !plan && !error && <Loading />}
         <ErrorNotice error={error} />
         {plan && <DryRun plan={plan} />}
       </section>

@@ -31,12 +31,14 @@ export function formatCounts(counts: Schema["RestoreCounts"]): string {
 }
 
 /** The moment that a restore brings back, and where that state comes from. */
-export function Source({ source: { moment, snapshot, undone } }: { source: Schema["RestoreSource"] }) {
+export function Source({ source: { bucket, moment, snapshot, undone } }: { source: Schema["RestoreSource"] }) {
   const time = formatZonedTime(moment);
-  if (!snapshot) return <span>Versions as of {time}</span>;
+  const place = bucket ? ` in /${bucket.volume}/${bucket.bucket}` : "";
+  if (!snapshot) return <span>{`Versions${place} as of ${time}`}</span>;
   return (
     <span>
-      {undone ? `The state before restore ${undone}` : <Name value={snapshot} />} ({time})
+      {undone ? `The state before restore ${undone}` : <Name value={snapshot} />}
+      {place} ({time})
     </span>
   );
 }

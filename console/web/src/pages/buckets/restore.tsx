@@ -116,14 +116,20 @@ function titleOf(step: Step): string {
   return step.snapshot === undefined ? "Restore as of a time" : `Restore from ${step.snapshot}`;
 }
 
-function RestoreDialog({ path, first, onClose }: { path: Address; first: Step; onClose: () => void }) {
-  const [step, setStep] = useState(first);
+function RestoreDialog({ path: own, first, onClose }: { path: Address; first: Step; onClose: () => void }) {
+  // A restore belongs to the bucket that it changes.
+  const [[path, step], setStep] = useState<[Address, Step]>([own, first]);
   return (
     <Modal wide title={titleOf(step)} onClose={onClose}>
       {"id" in step ? (
-        <RestoreProgress bucket={path} id={step.id} onUndo={(undo) => setStep({ undo })} onClose={onClose} />
+        <RestoreProgress bucket={path} id={step.id} onUndo={(undo) => setStep([path, { undo }])} onClose={onClose} />
       ) : (
-        <RestoreForm path={path} subject={step} onStart={({ id }) => setStep({ id })} onClose={onClose} />
+        <RestoreForm
+          path={path}
+          subject={step}
+          onStart={({ id }, bucket) => setStep([bucket, { id }])}
+          onClose={onClose}
+        />
       )}
     </Modal>
   );
