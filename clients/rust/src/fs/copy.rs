@@ -66,7 +66,9 @@ impl FileSystem {
     /// # Errors
     /// `InvalidArgument` if the file is shorter than `length`, or any error of [`FileSystem::append`].
     pub async fn truncate(&self, ctx: &CallContext, location: &ResolvedPath, length: u64) -> Result<(), Error> {
-        let mut writer = self.append(ctx, location).await?;
+        let (bucket, request) = self.append_request(ctx, location).await?;
+        // A merge of the last blocks would rewrite data that is about to be shared or dropped.
+        let (mut writer, _) = self.client.unmerged_file_writer(ctx, bucket, request).await?;
         let before = writer.length();
         if length > before {
             // Close the file now instead of on drop, because the caller may reopen it as soon as it sees the error.

@@ -285,11 +285,20 @@ impl FileSystem {
     /// - `NotAFile` if the path is a directory.
     /// - `LeaseHeld` if another writer has the file open.
     pub async fn append(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<FileWriter, Error> {
+        let (bucket, request) = self.append_request(ctx, location).await?;
+        self.client.file_writer(ctx, bucket, request).await
+    }
+
+    /// Returns a file's bucket, and the request that opens the file for an append.
+    pub(super) async fn append_request(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+    ) -> Result<(om::BucketInfo, om::OpenFile), Error> {
         let (address, path) = file_address(location)
             .ok_or_else(|| Error::new(ErrorCode::NotAFile, "cannot append to the path: it is a directory"))?;
         let bucket = self.client.before_write(ctx, (&address, &path), self.bucket(ctx, &address)).await?;
-        let request = om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() };
-        self.client.file_writer(ctx, bucket, request).await
+        Ok((bucket, om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() }))
     }
 }
 

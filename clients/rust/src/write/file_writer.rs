@@ -162,6 +162,18 @@ impl Client {
         bucket: om::BucketInfo,
         request: om::OpenFile,
     ) -> Result<FileWriter, Error> {
+        let (mut writer, opened) = self.unmerged_file_writer(ctx, bucket, request).await?;
+        writer.merge_last_blocks(&opened).await;
+        Ok(writer)
+    }
+
+    /// Like [`Client::file_writer`], but leaves the file's last blocks as they are. Also returns the OM's response.
+    pub(crate) async fn unmerged_file_writer(
+        &self,
+        ctx: &CallContext,
+        bucket: om::BucketInfo,
+        request: om::OpenFile,
+    ) -> Result<(FileWriter, om::FileOpened), Error> {
         // cancel-safe: each writer has a unique holder name. If the response is never received, the lease is not
         // renewed and expires.
         let holder = format!("client-{}-{:016x}", self.inner.om.client_id(), self.inner.env.rng.next_u64());
@@ -179,8 +191,7 @@ impl Client {
         writer.renewal = Some(renewal);
         writer.holder = Some(holder);
         writer.set_encrypted(encryption_of(info).is_some());
-        writer.merge_last_blocks(&opened).await;
-        Ok(writer)
+        Ok((writer, opened))
     }
 
     /// Returns a writer that appends to an open file whose `lease` another client holds and renews. The file must have
