@@ -160,7 +160,7 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 async fn a_changing_cluster_has_no_findings() {
     let mut successes = BTreeMap::<String, u32>::new();
     for seed in seeds() {
-        let test = Test::new(seed, 100);
+        let test = Test::new(seed, 300);
         test.state().steps_per_request = 4;
         for _ in 0..3 {
             test.assert_clean().await;

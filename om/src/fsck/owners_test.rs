@@ -16,7 +16,7 @@ use crate::log::Log;
 use crate::tables::copied::{self, CopiedRow};
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::shared::{self, Lineage, SharedRow};
-use crate::tables::{bucket, encode, split_u64};
+use crate::tables::{bucket, encode, snapshot, split_u64};
 
 fn id((container, local): (u64, u32)) -> u64 {
     container << 24 | u64::from(local)
@@ -204,7 +204,17 @@ async fn wrong_counts_are_repaired_while_the_cluster_changes() {
         assert_eq!((too_low.count(), status.totals.unwrap().lost_blocks), (blocks.len(), 0), "seed {seed}");
         (0..30).for_each(|_| test.state().step());
         test.repair(&status).await;
-        // A count that was too high has leaked its block if the last owner was deleted meanwhile.
+        // A count that was too high has leaked its block if the last owner was deleted meanwhile. That block is an
+        // orphan once neither its grant nor a row of a deleted snapshot names it.
+        {
+            let mut state = test.state();
+            state.steps_per_request = 0;
+            state.write_granted(&address("fixed"));
+            state.purge();
+        }
+        while !test.rows(snapshot::DELETED).is_empty() {
+            test.state().run(Command::ReclaimSnapshot { limit: 100 }).unwrap();
+        }
         let status = test.check().await;
         assert_eq!((miscounts(&status), status.totals.unwrap().lost_blocks), (Vec::new(), 0), "seed {seed}");
         test.repair(&status).await;
