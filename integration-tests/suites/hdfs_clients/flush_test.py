@@ -1,5 +1,6 @@
 """A flush that ends with a full packet while another thread writes. The gateway cannot tell it from a plain write."""
 
+import base64
 import json
 import os
 import select
@@ -194,6 +195,10 @@ def test_the_data_of_a_dead_gateway_is_saved_although_nobody_asks_for_it(gateway
         wait_for(f"{stream.path} has its data", lambda stream=stream: other.length(stream.path) >= len(stream.flushed))
         stream.assert_readable(other)
         assert not other.is_closed(stream.path)
+    # The command computes this checksum from the plaintext.
+    read = json.loads(gateways.cluster.ozone("sh", "key", "checksum", "/s3v/encrypted/file", "--json"))["checksum"]
+    reported = client.head_object(Bucket="encrypted", Key="file", ChecksumMode="ENABLED")["ChecksumCRC32C"]
+    assert base64.b64decode(reported) == bytes.fromhex(read)
 
 
 def test_data_that_exceeds_a_quota_is_not_copied_until_the_quota_is_raised(gateways):

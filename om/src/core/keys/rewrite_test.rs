@@ -27,7 +27,12 @@ fn lookup(test: &mut Test, path: &str) -> Option<Found> {
 
 /// Writes the blocks for a rewrite of the key that `info` describes, and returns the command that commits them.
 fn prepare(test: &mut Test, info: &om::KeyInfo, replication: Replication) -> RewriteKey {
-    let (blocks, grants) = if info.length == 0 { Default::default() } else { test.block_of(replication, info.length) };
+    let (mut blocks, grants) =
+        if info.length == 0 { Default::default() } else { test.block_of(replication, info.length) };
+    if let Some(block) = blocks.first_mut() {
+        // The copy has the same bytes.
+        block.crc32c = info.meta.as_ref().and_then(|meta| meta.checksum.as_ref()?.to_crc32c()).unwrap_or(0);
+    }
     let (address, key, generation) = (test.address.clone(), name(&info.key), info.generation);
     RewriteKey { holder: client(0), address, key, generation, replication, blocks, grants }
 }
