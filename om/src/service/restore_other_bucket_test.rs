@@ -161,19 +161,17 @@ async fn the_modes_of_the_source_bind_everybody_and_private_entries_stay_private
 async fn encrypted_objects_need_their_kms_key_and_a_target_that_takes_them() {
     let lake = Lake::with_pond(false, "bob").await;
     for (key, kind, name) in [("keys/customer", SSE_C, ""), ("keys/kms", SSE_KMS, "payroll")] {
-        let salt = vec![1; 16].into();
-        let encryption = Some(om::Encryption { kind, key: name.into(), salt, overhead: 16, ..Default::default() });
-        let Op::CommitKey(commit) = put_with(key, om::ObjectMeta { encryption, ..Default::default() }) else {
-            panic!()
-        };
-        let commit = om::CommitKey { length: 20, inline: vec![0; 20].into(), is_inline: true, ..commit };
-        lake.send(gateway(), "alice", None, Op::CommitKey(commit)).await.unwrap();
+        let encryption =
+            Some(om::Encryption { kind, key: name.into(), salt: vec![1; 16].into(), ..Default::default() });
+        let commit = put_with(key, om::ObjectMeta { encryption, ..Default::default() });
+        lake.send(gateway(), "alice", None, commit).await.unwrap();
     }
     lake.run("alice", snapshot()).await.unwrap();
     assert_eq!(lake.restore_to_pond("bob", "keys", "first").await, "");
     assert_eq!(lake.in_pond("first/kms").await.unwrap().meta.unwrap().encryption.unwrap().key, "payroll");
 
-    lake.bucket_policy(vec![json!({"Effect": "Deny", "Action": "kms:Decrypt", "Resource": "*"})]).await;
+    lake.bucket_policy(vec![json!({"Effect": "Deny", "Action": "kms:Decrypt", "Resource": "arn:aws:s3:::lake/*"})])
+        .await;
     let default = om::DefaultEncryption { blocked_types: vec!["SSE-C".into()], ..Default::default() };
     let (kind, document) = (SettingKind::Encryption.into(), Some(default.encode_to_vec().into()));
     lake.run("bob", Op::PutSetting(om::PutSetting { address: pond(), kind, document })).await.unwrap();

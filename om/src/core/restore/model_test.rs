@@ -302,14 +302,22 @@ fn restore_across(bucket: &mut Bucket, source: &Contents, request: om::StartRest
     let plan = match bucket.plan(&request) {
         Ok(plan) => plan,
         Err(error) => {
-            assert!(matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::NotADirectory), "{error}");
+            let is_address = to.starts_with('/') && error.code == ErrorCode::InvalidArgument;
+            assert!(is_address || matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::NotADirectory), "{error}");
             assert_eq!(bucket.start(&request), Err(error.code));
             return om::RestoreCounts::default();
         }
     };
     let id = bucket.start(&om::StartRestore { confirmation: plan.confirmation, ..request.clone() }).unwrap();
     let status = finish_roughly(bucket, id, |bucket| {
-        change(bucket.switch(at()), 1, has_snapshots);
+        // Without a snapshot, a rewrite would replace the data of the source.
+        match has_snapshots {
+            true => change(bucket.switch(at()), 1, true),
+            false => {
+                let path = known_path(bucket, source);
+                bucket.switch(at()).step(&format!("del {path}")).ok();
+            }
+        }
         bucket.switch(second()).settle();
     });
     let context = format!("{status:?} after {:?}", plan.changes);
@@ -333,7 +341,7 @@ fn restore_across(bucket: &mut Bucket, source: &Contents, request: om::StartRest
     for path in restored.keys().filter(|path| !before.contains_key(*path)) {
         let key::Metadata { owner, acl, meta, .. } = bucket.find(path).unwrap().metadata;
         let s3_acl = meta.and_then(|meta| meta.s3_acl);
-        assert!(owner == "alice" && acl.is_empty() && s3_acl.is_none(), "`{path}` of `{owner}` in {context}");
+        assert!(owner == status.user && acl.is_empty() && s3_acl.is_none(), "`{path}` of `{owner}` in {context}");
     }
     let mut again = bucket.plan(&request).unwrap().changes;
     again.retain(|change| is_tree || is_under(&decode(&change.path), &target, false));
@@ -367,7 +375,7 @@ fn random_restores_into_another_bucket_make_copies_that_outlive_their_source() {
             }
             change(&mut bucket, 8, has_snapshots);
             for _ in 0..2 {
-                change(bucket.switch(second()), 5, true);
+                change(bucket.switch(second()), 5, false);
                 let done = restore_across(&mut bucket, &source, request.clone());
                 totals = [totals[0] + done.created, totals[1] + done.replaced, totals[2] + done.deleted];
             }
