@@ -313,8 +313,11 @@ pub(crate) fn describe_range(
         inline_crc32c,
         segments,
         durability: durability(bucket),
-        // A restore keeps the ETag of its source, but not its origin.
-        has_foreign_etag: row.is_copy() || row.origin.mirrored != 0 || row.content.restored_from != 0,
+        // A rename keeps only the time of a replica write, and a restore nothing of its source's origin.
+        has_foreign_etag: row.is_copy()
+            || row.origin.copied_ms != 0
+            || row.origin.mirrored != 0
+            || row.content.restored_from != 0,
     }))
 }
 
