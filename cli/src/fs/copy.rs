@@ -88,7 +88,7 @@ impl CopyArgs {
             let options = Creation { mode: base_mode.unwrap_or(options.mode), ..options };
             let source = shell.fs.copy_source(&shell.context(), from).await?;
             let source = if self.no_share { source.without_sharing() } else { source };
-            shell.fs.copy_file(&shell.context(), &source, to, options).await?;
+            Box::pin(shell.fs.copy_file(&shell.context(), &source, to, options)).await?;
         }
         let Some(letters) = &self.preserve else { return Ok(()) };
         Ok(shell.preserve(is_bucket_root(from), to, preserved(&status, letters)).await?)

@@ -181,7 +181,7 @@ async fn put_one(shell: &FsShell, from: &Path, to: &ResolvedPath, args: &PutArgs
     } else {
         let _turn = args.tuning.turn().await?;
         let file = File::open(from).with_context(error_context)?;
-        upload(shell, file, from, to, create_options(args.force)).await.with_context(error_context)?;
+        Box::pin(upload(shell, file, from, to, create_options(args.force))).await.with_context(error_context)?;
     }
     if args.preserve {
         let to_ms = |seconds: i64, nanoseconds: i64| u64::try_from(seconds * 1000 + nanoseconds / 1_000_000).ok();

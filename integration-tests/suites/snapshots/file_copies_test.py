@@ -169,6 +169,7 @@ def test_a_moved_tree_keeps_its_attributes(site, alice):
     alice.s3.put_object(Bucket="tree-source", Key="d/sub/", Metadata={"uid": "7"})
     alice.s3.put_object(Bucket="tree-source", Key="d/sub/object", Body=DATA, **DESCRIBED)
     alice.s3.put_object(Bucket="tree-source", Key="d/file", Body=b"text")
+    alice.s3.put_object(Bucket="tree-source", Key=(deep := "d/" * 100 + "deep"), Body=b"text")
     alice.run("fs", "-mkdir", f"{source}/d/empty")
     alice.run("fs", "-setfacl", "-m", "user:bob:r-x,default:user:bob:r--", f"{source}/d/empty")
     for path in ["d", "d/file"]:
@@ -187,7 +188,7 @@ def test_a_moved_tree_keeps_its_attributes(site, alice):
     assert describe(alice, "tree-target", "in/d/sub/object") == object_before
     assert "bob" in alice.run("sh", "key", "getacl", f"{target}/in/d/sub/object")
     assert alice.s3.head_object(Bucket="tree-target", Key="in/d/sub/")["Metadata"] == {"uid": "7"}
-    assert keys(alice, "tree-source") == []
+    assert (keys(alice, "tree-source"), read(alice, "tree-target", f"in/{deep}")) == ([], b"text")
 
 
 def test_a_move_admits_no_further_users(site, alice, bob):

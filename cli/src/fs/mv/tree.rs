@@ -3,14 +3,14 @@
 //! A directory is deleted only once it is empty, so an entry that was not moved stays at its path. The destination of
 //! an unfinished tree has the extended attribute [`UNFINISHED`], by which the next command recognizes it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::process::ExitCode;
+use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use futures::future::select;
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt, stream};
 use ozone_client::copy::{Inherit, inherited_meta};
 use ozone_client::fs::path::ResolvedPath;
@@ -29,8 +29,10 @@ use crate::fs::list::for_each_entry;
 use crate::fs::visit::Failures;
 use crate::render;
 
-/// LIMIT: the number of files that move at once, and of the directories that move beside another one of their parent.
+/// LIMIT: the number of files that move at once, and of the running steps of each tree.
 const CONCURRENCY: usize = 16;
+/// LIMIT: the number of entries in one listing.
+const PAGE: u32 = 1000;
 /// The extended attribute of a directory into which a tree is moving. Its value is the inode ID of the source.
 pub const UNFINISHED: &str = "user.ozone.moving-from";
 
@@ -41,7 +43,6 @@ pub async fn move_all(shell: &FsShell, sources: &[String], to: &str) -> Result<E
         failures: RefCell::default(),
         warnings: Warnings::default(),
         files: Semaphore::new(CONCURRENCY),
-        directories: Semaphore::new(CONCURRENCY),
     };
     let pending = Pending(RefCell::new(sources.iter().map(String::as_str).collect()));
     let move_source = async |path: &String| {
@@ -69,18 +70,43 @@ struct Mover<'a> {
     failures: RefCell<Failures>,
     warnings: Warnings,
     files: Semaphore,
-    directories: Semaphore,
 }
 
-/// The methods that move an entry return whether all of it has moved. If not, the failures have been reported.
+/// A directory whose entries are moving. Each of its steps and subdirectories holds a reference to it.
+struct Directory<'a> {
+    entry: Move<'a>,
+    mode: Option<u32>,
+    /// `None` for the directory that the user has named.
+    parent: Option<Rc<Self>>,
+    has_entries: Cell<bool>,
+    /// Whether an entry stays. Its failure has been reported.
+    has_failure: Cell<bool>,
+}
+
+/// A part of the move of a tree. Steps wait on a stack, because a tree can be too deep for recursion.
+enum Step<'a> {
+    /// Lists the page of a directory that follows a name.
+    List(Rc<Directory<'a>>, Bytes),
+    /// Moves the file, or starts to move the subdirectory, that has a name.
+    Enter(Rc<Directory<'a>>, Bytes),
+    /// Ends the move of a directory that has no other steps left.
+    Finish(Box<Directory<'a>>),
+}
+
+impl<'a> Directory<'a> {
+    /// Drops a reference, and returns the directory's last step if it was the last one.
+    fn release(this: Rc<Self>) -> Option<Step<'a>> {
+        Rc::into_inner(this).map(|directory| Step::Finish(Box::new(directory)))
+    }
+}
+
 impl Mover<'_> {
-    /// Reports an entry's failure, or returns it if it ends the command.
-    fn record(&self, path: &dyn std::fmt::Display, outcome: Result<bool>) -> Result<bool> {
-        let outcome = outcome.with_context(|| format!("cannot move `{path}`"));
-        Ok(self.failures.borrow_mut().record(outcome)?.unwrap_or(false))
+    /// Returns the value of a successful step. Reports a failure, or returns it if it ends the command.
+    fn record<T>(&self, path: &dyn std::fmt::Display, outcome: Result<T>) -> Result<Option<T>> {
+        self.failures.borrow_mut().record(outcome.with_context(|| format!("cannot move `{path}`")))
     }
 
-    async fn move_source(&self, path: &str, to: &str, has_several_sources: bool) -> Result<bool> {
+    async fn move_source(&self, path: &str, to: &str, has_several_sources: bool) -> Result<()> {
         let shell = self.shell;
         let source = shell.resolve(path)?;
         let from = Location::new(&source).context("volumes and buckets cannot be moved")?;
@@ -96,7 +122,7 @@ impl Mover<'_> {
         // Links give one bucket several addresses.
         if source_bucket.id == target_bucket.id {
             shell.fs.rename(&shell.context(), &source, &ResolvedPath::In(from.bucket, to.path), false, 0).await?;
-            return Ok(true);
+            return Ok(());
         }
         let route = Route {
             source_modes: Modes::of(shell, &from.bucket, &source_bucket).await?,
@@ -105,7 +131,7 @@ impl Mover<'_> {
             target: target_bucket,
         };
         let entry = Move { shell, route: &route, warnings: &self.warnings, from, to, info };
-        if entry.info.is_directory { self.move_tree(&entry).await } else { self.move_file(&entry).await }
+        if entry.info.is_directory { Box::pin(self.move_tree(entry)).await } else { self.move_file(&entry).await }
     }
 
     /// Returns whether an earlier command began to move the directory `source` to `target`.
@@ -114,80 +140,106 @@ impl Mover<'_> {
         Ok(status.is_some_and(|status| status.is_directory && status.extended.contains(&unfinished_mark(source))))
     }
 
-    async fn move_file(&self, entry: &Move<'_>) -> Result<bool> {
+    async fn move_file(&self, entry: &Move<'_>) -> Result<()> {
         let _turn = self.files.acquire().await?;
-        Box::pin(entry.move_file()).await.map(|()| true)
+        Box::pin(entry.move_file()).await
     }
 
-    /// Moves a directory that the user has named.
-    async fn move_tree(&self, entry: &Move<'_>) -> Result<bool> {
-        let Move { shell, from, to, info, .. } = entry;
+    /// Moves a directory that the user has named. The failures of its entries are reported, and not returned.
+    async fn move_tree(&self, entry: Move<'_>) -> Result<()> {
+        let Move { shell, from, to, info, .. } = &entry;
         let snapshots = shell.fs.summary(&shell.context(), &from.resolved()).await?.used.snapshots;
         ensure!(snapshots == 0, "it has snapshots, which cannot move to another bucket; delete them first");
-        if entry.has_flat_target() {
-            return self.move_directory(entry, false).await;
+        let mut marks = false;
+        if !entry.has_flat_target() && !self.is_unfinished(&to.resolved(), info).await? {
+            marks = shell.fs.try_status(&shell.context(), &to.resolved()).await?.is_none();
+            ensure!(marks, Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists")));
         }
-        let is_vacant = shell.fs.try_status(&shell.context(), &to.resolved()).await?.is_none();
-        let exists = Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists"));
-        ensure!(is_vacant || self.is_unfinished(&to.resolved(), info).await?, exists);
-        let is_moved = self.move_directory(entry, is_vacant).await?;
-        if is_moved {
+        let mut waiting = vec![entry.start_directory(None, marks).await?];
+        let mut running = FuturesUnordered::new();
+        loop {
+            while running.len() < CONCURRENCY
+                && let Some(step) = waiting.pop()
+            {
+                running.push(self.run(step));
+            }
+            let Some(next) = running.next().await else { return Ok(()) };
+            waiting.extend(next?);
+        }
+    }
+
+    /// Runs a step, and returns those that follow from it. The last of them runs first.
+    async fn run<'a>(&self, step: Step<'a>) -> Result<Vec<Step<'a>>> {
+        let (directory, next) = match step {
+            Step::List(directory, after) => {
+                let next = self.record(&directory.entry.from, self.list(&directory, &after).await)?;
+                (directory, next)
+            }
+            Step::Enter(directory, name) => {
+                let next = self.record(&directory.entry.from.join(&name), self.enter(&directory, &name).await)?;
+                (directory, next)
+            }
+            Step::Finish(directory) => {
+                let is_moved = self.record(&directory.entry.from, self.finish(&directory).await)? == Some(true);
+                let Some(parent) = directory.parent else { return Ok(Vec::new()) };
+                (parent, is_moved.then(Vec::new))
+            }
+        };
+        directory.has_failure.update(|has_failure| has_failure || next.is_none());
+        Ok(next.into_iter().flatten().chain(Directory::release(directory)).collect())
+    }
+
+    async fn list<'a>(&self, directory: &Rc<Directory<'a>>, after: &[u8]) -> Result<Vec<Step<'a>>> {
+        let fs = self.shell.fs.with_whole_listings();
+        let page = fs.list(&self.shell.context(), &directory.entry.from.resolved(), after, PAGE).await?;
+        // The listing of a file has one entry without a name.
+        ensure!(page.entries.iter().all(|entry| !entry.name.is_empty()), "a file replaced it during the move");
+        directory.has_entries.update(|has_entries| has_entries || !page.entries.is_empty());
+        let rest =
+            page.entries.last().filter(|_| page.more).map(|last| Step::List(directory.clone(), last.name.clone()));
+        let entries = page.entries.into_iter().rev().map(|entry| Step::Enter(directory.clone(), entry.name));
+        Ok(rest.into_iter().chain(entries).collect())
+    }
+
+    async fn enter<'a>(&self, parent: &Rc<Directory<'a>>, name: &[u8]) -> Result<Vec<Step<'a>>> {
+        let (from, to) = (parent.entry.from.join(name), parent.entry.to.join(name));
+        let entry = Move { info: from.info(self.shell).await?, from, to, ..parent.entry };
+        match entry.info.is_directory {
+            true => Ok(vec![entry.start_directory(Some(parent.clone()), false).await?]),
+            false => self.move_file(&entry).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// Gives the new directory its attributes, and deletes the old one if it is empty. Returns whether it was.
+    async fn finish(&self, directory: &Directory<'_>) -> Result<bool> {
+        let entry @ Move { shell, from, to, .. } = &directory.entry;
+        if !entry.has_flat_target() {
+            entry.keep_attributes(to.info(shell).await?, directory.mode).await?;
+        } else if !directory.has_entries.get() && !directory.has_failure.get() {
+            entry.put_marker().await?;
+        }
+        if directory.has_failure.get() {
+            return Ok(false);
+        }
+        // A delete without a generation would also remove a file that has taken the directory's place.
+        ensure!(from.info(shell).await?.inode == entry.info.inode, "it was replaced during the move");
+        if let Err(error) = from.delete(shell, 0).await {
+            if error.code == ErrorCode::DirectoryNotEmpty {
+                let report = async |added: FileStatus| {
+                    let reason = anyhow::anyhow!("it was created during the move; run the command again");
+                    self.record::<()>(&from.join(&added.name), Err(reason)).map(drop)
+                };
+                for_each_entry(shell, &from.resolved(), report).await?;
+            }
+            return Err(error.into());
+        }
+        if directory.parent.is_none() && !entry.has_flat_target() {
             let change = om::SetAttributes { removed: vec![UNFINISHED.to_owned()], ..om::SetAttributes::default() };
             if let Err(error) = entry.set(change).await {
                 self.warnings.add(to, format!("cannot remove the extended attribute `{UNFINISHED}`: {error}"));
             }
         }
-        Ok(is_moved)
-    }
-
-    /// Moves a directory and its entries. With `marks`, the new directory is marked as unfinished.
-    async fn move_directory(&self, entry: &Move<'_>, marks: bool) -> Result<bool> {
-        let Move { shell, from, to, .. } = entry;
-        let mode = entry.mode()?;
-        shell.fs.check_removable(&shell.context(), &from.resolved(), true).await?;
-        entry.create_directory(mode, marks).await?;
-        let (count, is_emptied) = self.move_entries(entry).await?;
-        if !entry.has_flat_target() {
-            entry.keep_attributes(to.info(shell).await?, mode).await?;
-        } else if count == 0 {
-            entry.put_marker().await?;
-        }
-        if !is_emptied {
-            return Ok(false);
-        }
-        match from.delete(shell, 0).await {
-            Err(error) if error.code == ErrorCode::DirectoryNotEmpty => {
-                let report = async |added: FileStatus| {
-                    let reason = anyhow::anyhow!("it was created during the move; run the command again");
-                    self.record(&from.join(&added.name), Err(reason)).map(drop)
-                };
-                for_each_entry(shell, &from.resolved(), report).await?;
-                Err(error.into())
-            }
-            deleted => Ok(deleted.map(|()| true)?),
-        }
-    }
-
-    /// Returns the number of a directory's entries, and whether all have moved.
-    async fn move_entries(&self, parent: &Move<'_>) -> Result<(u64, bool)> {
-        // One subdirectory can always proceed, even if the ancestors hold all permits of `directories`.
-        let own_turn = Semaphore::new(1);
-        let move_entry = async |listed: FileStatus| {
-            let (from, to) = (parent.from.join(&listed.name), parent.to.join(&listed.name));
-            let moved = async {
-                let entry = Move { info: from.info(self.shell).await?, from: from.clone(), to, ..*parent };
-                if !entry.info.is_directory {
-                    return self.move_file(&entry).await;
-                }
-                let _turn = select(pin!(own_turn.acquire()), pin!(self.directories.acquire())).await.factor_first().0?;
-                Box::pin(self.move_directory(&entry, false)).await
-            };
-            self.record(&from, moved.await)
-        };
-        let (fs, directory) = (self.shell.fs.with_whole_listings(), parent.from.resolved());
-        let listing = fs.entries(|| self.shell.context(), &directory).map_err(anyhow::Error::from);
-        let moves = listing.map_ok(move_entry).try_buffer_unordered(CONCURRENCY);
-        moves.try_fold((0, true), async |(count, all), is_moved| Ok((count + 1, all && is_moved))).await
+        Ok(true)
     }
 }
 
@@ -195,7 +247,16 @@ fn unfinished_mark(source: &om::KeyInfo) -> (String, Bytes) {
     (UNFINISHED.to_owned(), source.inode.to_string().into())
 }
 
-impl Move<'_> {
+impl<'a> Move<'a> {
+    /// Starts to move a directory, and returns its first step. With `marks`, the new one is marked as unfinished.
+    async fn start_directory(self, parent: Option<Rc<Directory<'a>>>, marks: bool) -> Result<Step<'a>> {
+        let mode = self.mode()?;
+        self.shell.fs.check_removable(&self.shell.context(), &self.from.resolved(), true).await?;
+        self.create_directory(mode, marks).await?;
+        let (has_entries, has_failure) = Default::default();
+        Ok(Step::List(Rc::new(Directory { entry: self, mode, parent, has_entries, has_failure }), Bytes::new()))
+    }
+
     /// Returns whether the destination has no directories.
     fn has_flat_target(&self) -> bool {
         self.route.target.layout == "OBJECT_STORE"
