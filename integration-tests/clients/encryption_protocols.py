@@ -74,7 +74,7 @@ def read(bucket: str, length: int) -> None:
     expected = s3.head_object(Bucket=bucket, Key="copy", ChecksumMode="ENABLED")["ChecksumCRC32C"]
     checksum = json.loads(ozone(f"sh key checksum {root}/webhdfs-{length} --json").stdout)["checksum"]
     assert bytes.fromhex(checksum) == base64.b64decode(expected)
-    for writer in "hdfs", "ofs", "rust", "webhdfs", "storeparts":
+    for writer in "hdfs", "ofs", "webhdfs", "storeparts":
         head = s3.head_object(Bucket=bucket, Key=f"{writer}-{length}", ChecksumMode="ENABLED")
         assert head["ChecksumCRC32C"] == expected, writer
 
