@@ -13,8 +13,8 @@ use crate::core::blocks::claim::BLOCKS_PER_COMMIT_MAX;
 use crate::core::blocks::copy::{OwnedSlices, Storage};
 use crate::core::command::Address;
 use crate::core::directories::path::{Entry, find};
-use crate::core::keys::{checksum, encryption};
 use crate::core::keys::key::AppendedBlocks;
+use crate::core::keys::{checksum, encryption};
 use crate::core::queries::contents::all_slices;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::{CoreError, NamespaceView, find_bucket};
@@ -111,7 +111,7 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
     }
     let added = target.row.encryption().and_then(|_| checksum::of_files(sources.iter().map(|source| &source.row)));
     let appended = AppendedBlocks {
-        slices: OwnedSlices { slices, has_fallback: sources.iter().any(|source| source.row.content.has_fallback) },
+        slices: OwnedSlices::new(slices, sources.iter().any(|source| source.row.content.has_fallback)),
         modified_ms: tx.stamp.now_ms,
         checksum: added.as_ref(),
         replaced_blocks: 0,
@@ -263,12 +263,12 @@ mod tests {
     #[test]
     fn a_snapshot_keeps_the_blocks_of_a_source() {
         let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
-        test.put("target");
         upload(&mut test, "source", false);
         test.snapshot("s");
+        test.put("target");
         let shown = blocks(&test, "source");
         assert!(concat(&mut test, "target", &["source"]));
-        assert_eq!((&blocks(&test, "target")[1..], test.count(copied::TABLE)), (&shown[..], 2));
+        assert_eq!((&blocks(&test, "target")[..], test.count(copied::TABLE)), (&shown[..], 2));
         test.delete("target", "");
         test.reclaim();
         test.check_invariants();
