@@ -101,7 +101,9 @@ async fn an_extension_must_continue_an_inline_value() {
     let extend = om::CommitKey { extends_inline: true, meta, ..inline("small", "abcd") };
     lake.run_directly("bob", Op::CommitKey(extend)).await.unwrap();
     let after = lake.find("small").await;
-    assert_eq!((after.inline, after.info.unwrap().meta), (bytes("abcd"), before.meta));
+    let checksum = Some(om::Checksum::from_crc32c(ozone_common::checksum::crc32c(b"abcd")));
+    let expected = before.meta.map(|meta| om::ObjectMeta { checksum, ..meta });
+    assert_eq!((after.inline, after.info.unwrap().meta), (bytes("abcd"), expected));
     lake.0.check_invariants();
 }
 

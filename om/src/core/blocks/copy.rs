@@ -90,14 +90,16 @@ pub(crate) const fn is_less_durable(source: &BucketRow, target: &BucketRow) -> b
 #[derive(Default)]
 pub(crate) struct OwnedSlices {
     pub slices: Vec<Slice>,
+    /// The sum of their lengths. A dry run has no slices, but the length that was announced.
+    pub length: u64,
     /// Whether one may be a fallback block.
     pub has_fallback: bool,
 }
 
 impl OwnedSlices {
-    /// Returns the sum of the lengths.
-    pub fn length(&self) -> u64 {
-        self.slices.iter().map(|slice| slice.sealed_length).sum()
+    /// Wraps slices that are already counted as owners.
+    pub fn new(slices: Vec<Slice>, has_fallback: bool) -> Self {
+        Self { length: slices.iter().map(|slice| slice.sealed_length).sum(), slices, has_fallback }
     }
 }
 
@@ -117,12 +119,12 @@ impl Tx<'_> {
             return Err(Error::new(ErrorCode::TooLarge, text).into());
         }
         let old = shared.map(|shared| self.share_named(storage, *shared)).transpose()?.unwrap_or_default();
-        let new_length = length.checked_sub(old.length()).filter(|_| position <= new.len());
+        let new_length = length.checked_sub(old.length).filter(|_| position <= new.len());
         let new_length = new_length.ok_or_else(|| Error::invalid("the shared blocks do not fit into the commit"))?;
         let has_fallback = claim(self, holder, storage.replication, &grants, &new, new_length)? || old.has_fallback;
         let mut slices: Vec<_> = new.iter().map(|block| Slice { committed: born, ..Slice::of(block) }).collect();
         slices.splice(position..position, old.slices);
-        Ok(OwnedSlices { slices, has_fallback })
+        Ok(OwnedSlices { slices, length, has_fallback })
     }
 
     /// Finds the blocks as a lookup would, and adds an owner to each.
@@ -150,7 +152,7 @@ impl Tx<'_> {
         let named: Option<Vec<_>> = blocks.iter().map(|block| rest.find(|slice| slice.block == *block)).collect();
         let mut slices = named.ok_or_else(|| changed("it has other blocks now"))?;
         self.add_copies(&mut slices, storage.replication)?;
-        Ok(OwnedSlices { slices, has_fallback: row.content.has_fallback })
+        Ok(OwnedSlices::new(slices, row.content.has_fallback))
     }
 
     /// Turns slices that another row keeps into further owners of their blocks. Each must have its length and birth.

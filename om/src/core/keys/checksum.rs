@@ -115,7 +115,7 @@ pub(crate) fn after_append(
         let extend = |(old_crc, added)| crc32c_combine(old_crc, added, length.saturating_sub(old.object_length()));
         return Ok(old_crc.zip(added).map(extend).map(row_of));
     }
-    let length = appended.slices.length();
+    let length = appended.slices.length;
     if let Some(new) = appended.checksum.filter(|new| new.algorithm != om::Checksum::CRC32C) {
         let stored = old.content.checksum.as_ref().filter(|old| !old.composite);
         let both = [(old.content.length, stored), (length, Some(new))];

@@ -55,10 +55,13 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let length = appended.slices.length();
         let checksum = checksum::after_append(self.view, bucket, old_row, &appended)?;
         let AppendedBlocks {
-            slices: OwnedSlices { slices, has_fallback }, modified_ms, replaced_blocks, segments, ..
+            slices: OwnedSlices { slices, length, has_fallback },
+            modified_ms,
+            replaced_blocks,
+            segments,
+            ..
         } = appended;
         let kept_length = old_row.content.length - old_row.last_blocks_length(replaced_blocks)?;
         let kept_blocks =
@@ -73,7 +76,7 @@ impl Tx<'_> {
         let mut row = self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?;
         row.metadata.modified_ms = modified_ms;
 
-        row.content.append(slices, has_fallback, checksum, self.stamp.sequence);
+        row.content.append((slices, length), has_fallback, checksum, self.stamp.sequence);
         encryption::set_segments(&mut row.metadata.meta, segments);
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
@@ -115,7 +118,7 @@ impl Tx<'_> {
             Content { length, replication: key::replication_number(storage.replication), ..Content::default() };
         match data {
             Data::Blocks { blocks: new, grants, shared } => {
-                let OwnedSlices { slices, has_fallback } =
+                let OwnedSlices { slices, has_fallback, .. } =
                     self.take_blocks(storage, NamedBlocks { holder, new, grants, shared, length, born })?;
                 let slices = key::compact(slices, length, self.stamp.sequence);
                 Ok(Content { slices, has_fallback, ..content })

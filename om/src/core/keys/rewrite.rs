@@ -276,8 +276,7 @@ fn with_slices(
     owned: OwnedSlices,
     segments: Option<&[SegmentRow]>,
 ) -> Result<KeyRow, CoreError> {
-    let length =
-        segments.map_or(old.content.length, |segments| segments.iter().map(|it| stored_length(it.length)).sum());
+    let length = owned.length;
     // After an append, a key is no longer a multipart object and does not need its parts.
     let (slices, upload) = match old.is_multipart() {
         true => (Vec::new(), copy_parts(tx, bucket, old, &owned.slices, segments)?),

@@ -105,7 +105,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     let CommitPart { holder, blocks: new, grants, shared, length, .. } = commit;
     let named = NamedBlocks { holder, new, grants, shared, length, born: tx.stamp.sequence };
     let storage = Storage { bucket: &bucket_row, replication: block_replication, is_encrypted };
-    let OwnedSlices { slices, has_fallback } = tx.take_blocks(storage, named)?;
+    let OwnedSlices { slices, has_fallback, .. } = tx.take_blocks(storage, named)?;
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {

@@ -20,8 +20,14 @@ pub struct Placement {
 }
 
 impl Content {
-    /// Appends slices, which have their lengths, in the command `sequence`. `whole` is the checksum of the result.
-    pub fn append(&mut self, added: Vec<Slice>, adds_fallback: bool, whole: Option<ChecksumRow>, sequence: u64) {
+    /// Appends slices with their total length, in the command `sequence`. `whole` is the checksum of the result.
+    pub fn append(
+        &mut self,
+        (added, added_length): (Vec<Slice>, u64),
+        adds_fallback: bool,
+        whole: Option<ChecksumRow>,
+        sequence: u64,
+    ) {
         #[rustfmt::skip]
         let Self {
             length, slices, has_fallback, etag_md5, etag_parts, checksum, appended, restored_from,
@@ -34,7 +40,7 @@ impl Content {
         if let [only] = &mut slices[..] {
             only.sealed_length = only.length_in(*length);
         }
-        *length += added.iter().map(|slice| slice.sealed_length).sum::<u64>();
+        *length += added_length;
         slices.extend(compact(added, *length, 0));
         *has_fallback |= adds_fallback;
         *etag_md5 = Bytes::new();
