@@ -11,6 +11,8 @@ pub(super) mod claim;
 pub(super) mod copy;
 pub(super) mod freed;
 pub(super) mod grant;
+#[cfg(test)]
+mod model_test;
 pub(super) mod owners;
 pub(super) mod per_user;
 pub(crate) mod pin;
