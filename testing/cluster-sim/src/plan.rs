@@ -91,6 +91,8 @@ pub struct Plan {
     pub restore: Option<Restore>,
     /// Whether a client restores snapshots during that time.
     pub has_restorer: bool,
+    /// Whether an S3 gateway runs, with a client that copies keys.
+    pub has_copier: bool,
     /// Whether a few keys fill the OM's pages and batches.
     pub has_small_limits: bool,
     /// Whether no timer is shortened. Otherwise deleted data and abandoned writes are reclaimed within two minutes.
@@ -119,6 +121,7 @@ impl Plan {
             backups: 0,
             restore: None,
             has_restorer: false,
+            has_copier: false,
             has_small_limits: false,
             has_default_timers: false,
             settings: Vec::new(),
@@ -164,6 +167,7 @@ impl Plan {
         }
         plan.has_restorer = random.chance(if plan.backups > 0 { 0.7 } else { 0.3 });
         plan.has_small_limits = random.chance(0.5);
+        plan.has_copier = random.chance(if plan.backups > 0 { 0.7 } else { 0.3 });
         plan
     }
 

@@ -34,6 +34,7 @@ const OM_TABLES: &[Table] = &[
     om::deleted::DIRECTORIES,
     om::pinned::TABLE,
     om::shared::TABLE,
+    om::copied::TABLE,
     om::snapshot_restore::TABLE,
     om::snapshot_restore::PROGRESS,
     om::snapshot_restore::SKIPPED,
@@ -83,6 +84,8 @@ pub(super) fn queued_deletes() -> anyhow::Result<Vec<String>> {
 pub(super) fn remaining_blocks(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut found = [remaining_rows(Group::Om, OM_TABLES)?, remaining_rows(Group::Scm, SCM_TABLES)?].concat();
     found.extend(remaining_packed_deletes()?);
+    let saved = om::meta::get(&members::current(Group::Om)?, om::meta::GlobalCounter::CopiedBytes)?;
+    found.extend((saved != 0).then(|| format!("the OM counts {saved} bytes that copies save")));
     for volume in volumes::in_use(cluster) {
         let blocks = volume.ids(BLOCKS)?;
         if let Some(first) = blocks.first() {

@@ -142,6 +142,14 @@ impl Cluster {
         self.add(Role::Scm, 0)
     }
 
+    /// Starts the S3 gateway. It is none of [`Self::nodes`], and faults treat its host as that of a client.
+    pub fn add_s3_gateway(&self) -> Node {
+        let node = Node::new(self.0.site.clone(), Role::S3g, 0);
+        self.0.client_hosts.lock().push(node.host());
+        node.start();
+        node
+    }
+
     fn add(&self, kind: fn(u32) -> Role, rack: u32) -> Node {
         let known = [self.nodes(), self.0.retired.lock().clone()].concat();
         let role = (1..).map(kind).find(|role| known.iter().all(|node| node.role() != *role));

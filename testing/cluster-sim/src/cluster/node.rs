@@ -34,7 +34,7 @@ pub struct Exit {
     pub error: Option<String>,
 }
 
-/// A host that runs an OM, an SCM or a datanode.
+/// A host that runs an OM, an SCM, a datanode or the S3 gateway.
 #[derive(Clone)]
 pub struct Node(Arc<Shared>);
 
@@ -246,7 +246,7 @@ impl Node {
         self.0.state.lock().process = Some((process, signal));
     }
 
-    /// Does what the commands `ozone om`, `ozone scm` and `ozone datanode` do.
+    /// Does what the command of the role does, such as `ozone om`.
     async fn run_role(&self, token: Option<TokenSource>, shutdown: CancellationToken) -> anyhow::Result<()> {
         let (role, settings, env) = (self.role(), self.settings(), self.env());
         let is_founder = self.0.state.lock().is_founder;

@@ -47,7 +47,8 @@ pub fn ip(role: Role) -> Ipv4Addr {
         Role::Scm(number) => (1, number),
         Role::Om(number) => (2, number),
         Role::Datanode(number) => (3, number),
-        Role::S3g | Role::Httpfs | Role::Console => unreachable!("gateways are not simulated"),
+        Role::S3g => (5, 1),
+        Role::Httpfs | Role::Console => unreachable!("the {role} is not simulated"),
     };
     Ipv4Addr::from_bits(10 << 24 | kind << 16 | number)
 }
@@ -57,6 +58,7 @@ pub fn address(role: Role) -> String {
     let port = match role {
         Role::Scm(_) => 9860,
         Role::Om(_) => 9862,
+        Role::S3g => 9878,
         _ => 9859,
     };
     format!("{}:{port}", ip(role))
@@ -169,6 +171,7 @@ impl Site {
                 ("om.scm_addresses", scms),
                 ("om.os_groups", "false".to_owned()),
             ]),
+            Role::S3g => flags.extend([("s3.om_addresses", self.om_addresses().join(",")), ("s3.scm_addresses", scms)]),
             _ => flags.extend([
                 ("datanode.scm_addresses", scms),
                 ("datanode.volumes", self.volumes(role).iter().map(|path| text(path)).collect::<Vec<_>>().join(",")),
@@ -181,6 +184,7 @@ impl Site {
             .with_context(|| format!("invalid settings of {role}"))?;
         settings.set_bootstrap(true);
         settings.om.internal_limits = self.plan.limits();
+        settings.s3.client = self.plan.tuning.clone();
         Ok(settings)
     }
 

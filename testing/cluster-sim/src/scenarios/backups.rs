@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::steps::{elect_among, members, restart, wait, within};
 use crate::checks::needed;
 use crate::checks::pins::packed_containers;
-use crate::checks::sharing::{is_restoring, shared_blocks};
+use crate::checks::sharing::{copies, is_restoring, shared_blocks};
 use crate::cluster::Group;
 use crate::faults::Context;
 use crate::faults::backup::take_for_restore;
@@ -26,6 +26,9 @@ const BOTH: Restore = Restore {
 const REPACK_TIME: Duration = Duration::from_secs(30);
 /// The time within which the workload must have reached a situation.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The number of a backup's blocks that get a later copy, and the time for that. The client may still delete one.
+const LATER_COPIES: usize = 3;
+const COPY_TIME: Duration = Duration::from_secs(20);
 /// A restore of a few keys takes only milliseconds.
 const RESTORE_POLL: Duration = Duration::from_millis(2);
 
@@ -64,6 +67,12 @@ pub fn plan_scm(run: &mut Plan) {
 pub fn plan_sharing(run: &mut Plan) {
     plan(run, BOTH);
     (run.has_faults, run.has_restorer, run.has_small_limits, run.scms) = (true, true, true, 1);
+}
+
+/// A client copies keys between buckets. The backup is restored after each source and then its copies were deleted.
+pub fn plan_copies(run: &mut Plan) {
+    plan(run, BOTH);
+    (run.has_faults, run.has_copier, run.scms) = (true, true, 1);
 }
 
 pub fn workload(workload: &mut workload::Plan) {
@@ -130,6 +139,38 @@ pub async fn back_up_shared_blocks(context: &Context) -> Result<()> {
             ensure!(report::counted(&format!("restores: {kind}")) > 0, "no restore was counted as `{kind}`");
         }
         Ok(())
+    })
+    .await
+}
+
+/// Kills the OM's leader during copies, and makes a backup that has copied blocks. It ends when some of the backup's
+/// blocks have later copies, which become their last owners.
+pub async fn back_up_copied_blocks(context: &Context) -> Result<()> {
+    for _ in 0..3 {
+        let (leader, followers) = members(context, Group::Om).await?;
+        wait(4).await;
+        leader.kill();
+        elect_among(&context.cluster, &followers).await?;
+        restart(&context.cluster, &leader).await?;
+    }
+    within(TIMEOUT, "share blocks in all ways", async || {
+        let ways = ["by CopyObject", "by UploadPartCopy", "by CopyKey", "by CopyToFile", "between buckets"];
+        for event in ways.map(|way| format!("shared {way}")).into_iter().chain(["deleted buckets".to_owned()]) {
+            ensure!(report::counted(&format!("copies: {event}")) > 0, "nothing was counted as `{event}`");
+        }
+        Ok(())
+    })
+    .await?;
+    within(TIMEOUT, "back up blocks that are copied before and after", async || {
+        let (blocks, before) = (take_for_restore(context).await?.blocks.clone(), copies()?);
+        ensure!(before.keys().any(|block| blocks.contains(block)), "the backup has no copied block");
+        within(COPY_TIME, "copy the blocks of the backup", async || {
+            let after = copies()?;
+            let count = blocks.iter().filter(|block| after.get(block) > before.get(block)).count();
+            ensure!(count >= LATER_COPIES, "only {count} of them have a later copy");
+            Ok(())
+        })
+        .await
     })
     .await
 }

@@ -134,6 +134,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("restore-om", backups::plan_om, backups::workload, backups::back_up_before_packing),
     scenario!("restore-scm", backups::plan_scm, backups::workload, backups::back_up_before_rotation),
     scenario!("shared-blocks", backups::plan_sharing, idle_cost::no_workload, backups::back_up_shared_blocks),
+    scenario!("copied-blocks", backups::plan_copies, idle_cost::no_workload, backups::back_up_copied_blocks),
     scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
     scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),

@@ -1,13 +1,14 @@
 //! The workload: concurrent clients whose requests are checked against reference models.
 //!
 //! [`plan`] chooses buckets and actions, each [`actor`] sends requests, and each bucket's [`model`] checks the
-//! responses. [`files`] does the same for the filesystem, and [`restores`] for restores from snapshots. Faults may make
-//! a request fail ([`outcome`]), but never make a response wrong.
+//! responses. [`files`] does the same for the filesystem, [`restores`] for restores from snapshots, and [`copies`] for
+//! copies over S3. Faults may make a request fail ([`outcome`]), but never make a response wrong.
 
 mod actor;
 mod bucket;
 mod cleanup;
 pub mod content;
+mod copies;
 mod files;
 mod lifecycle;
 mod model;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::actor::Actor;
 use self::bucket::Bucket;
+use self::copies::Copies;
 use self::files::Files;
 use self::outcome::Failures;
 pub use self::plan::Plan;
@@ -61,6 +63,7 @@ struct Shared {
     plan: Plan,
     buckets: Vec<Bucket>,
     restores: Arc<Mutex<restores::Model>>,
+    copies: Arc<Mutex<copies::Model>>,
     /// The true time of the start, and the planned duration.
     started: Duration,
     duration: Duration,
@@ -81,6 +84,7 @@ pub struct Workload {
     workers: Workers,
     files: Files,
     restores: Option<Restores>,
+    copies: Option<Copies>,
     is_deleted: bool,
 }
 
@@ -101,6 +105,7 @@ impl Workload {
         let shared = Arc::new(Shared {
             buckets,
             restores: Arc::default(),
+            copies: Arc::default(),
             started: ozone_sim_os::now(),
             duration: cluster.plan().duration,
             bytes_left: AtomicU64::new(plan.byte_budget),
@@ -115,7 +120,11 @@ impl Workload {
             Some(plan) => Some(Restores::start(cluster, plan, shared.restores.clone(), shared.stopping.clone()).await?),
             None => None,
         };
-        Ok(Self { cluster: cluster.clone(), supervisor, workers, shared, files, restores, is_deleted: false })
+        let copies = match shared.plan.copies.clone() {
+            Some(plan) => Some(Copies::start(cluster, plan, shared.copies.clone(), shared.stopping.clone()).await?),
+            None => None,
+        };
+        Ok(Self { cluster: cluster.clone(), supervisor, workers, shared, files, restores, copies, is_deleted: false })
     }
 
     /// Returns the handle with which an admin records its backups in the models.
@@ -129,6 +138,9 @@ impl Workload {
         self.files.stop().await?;
         if let Some(restores) = &mut self.restores {
             restores.stop().await?;
+        }
+        if let Some(copies) = &mut self.copies {
+            copies.stop().await?;
         }
         let idle = async {
             while !self.shared.busy.lock().is_empty() {
@@ -186,6 +198,9 @@ impl Workload {
         if let Some(restores) = &self.restores {
             restores.verify(!lost.is_empty()).await?;
         }
+        if let Some(copies) = &self.copies {
+            copies.verify(!lost.is_empty()).await?;
+        }
         self.files.verify(lost).await?;
         finished.await.context("the verifier has died")
     }
@@ -194,6 +209,7 @@ impl Workload {
     pub async fn rewind(&mut self, period: &Period) -> Result<()> {
         self.shared.buckets.iter().zip(&period.buckets).for_each(|(bucket, period)| bucket.model().rewind(period));
         self.shared.restores.lock().rewind(&period.restores);
+        self.shared.copies.lock().rewind(&period.copies);
         self.is_deleted = false;
         self.refresh_buckets().await?;
         self.files.rewind(period.files).await
@@ -205,7 +221,7 @@ impl Workload {
             return self.read_back(LostKeys::new()).await;
         }
         let mut plan = self.shared.plan.clone();
-        (plan.clients, plan.files.clients, plan.workers.count, plan.restores) = (0, 0, 0, None);
+        (plan.clients, plan.files.clients, plan.workers.count, plan.restores, plan.copies) = (0, 0, 0, None, None);
         *self = Self::start(&self.cluster, plan).await?;
         self.stop().await?;
         self.verify().await
@@ -219,6 +235,9 @@ impl Workload {
         self.files.delete_all().await?;
         if let Some(restores) = &self.restores {
             restores.delete_all().await?;
+        }
+        if let Some(copies) = &self.copies {
+            copies.delete_all().await?;
         }
         for bucket in &self.shared.buckets {
             cleanup::delete_bucket(&self.cluster, &bucket.address().unwrap_or_default()).await?;

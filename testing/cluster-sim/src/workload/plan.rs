@@ -6,7 +6,7 @@ use std::time::Duration;
 use ozone_common::config::ByteSize;
 
 use super::model::Versioning;
-use super::{WorkerPlan, files, restores};
+use super::{WorkerPlan, copies, files, restores};
 use crate::random::Random;
 
 const KIB: u64 = 1 << 10;
@@ -27,6 +27,7 @@ pub enum Action {
     Get,
     /// Pauses a download while the key is overwritten or deleted.
     SlowGet,
+    /// Copies a key, a version or a key in a snapshot to any bucket.
     Copy,
     Rename,
     /// Changes the replication of a key.
@@ -107,6 +108,7 @@ pub struct Plan {
     pub files: files::Plan,
     pub workers: WorkerPlan,
     pub restores: Option<restores::Plan>,
+    pub copies: Option<copies::Plan>,
 }
 
 impl Plan {
@@ -120,7 +122,6 @@ impl Plan {
         let restores = run.has_restorer.then(|| restores::Plan::new(random, &replications, run.duration));
         Self {
             buckets: (0..random.range(1..=3)).map(|_| BucketPlan::new(random, &replications)).collect(),
-            replications,
             clients,
             tasks_per_client,
             actions: choose_actions(random),
@@ -131,6 +132,8 @@ impl Plan {
             files: files::Plan::new(&random.fork()),
             workers: WorkerPlan::default(),
             restores,
+            copies: run.has_copier.then(|| copies::Plan::new(random, &replications, run.duration)),
+            replications,
         }
     }
 
@@ -182,7 +185,7 @@ impl Plan {
         (bucket.versioning, bucket.has_lock, bucket.is_encrypted) = (Versioning::Enabled, true, true);
         (bucket.has_lifecycle, bucket.sizes) = (false, vec![(1, Size::Inline), (4, Size::Small), (1, Size::Large)]);
         use Action::*;
-        self.actions = vec![(6, Put), (4, Multipart), (3, Convert), (10, Get), (4, Version), (1, Snapshot)];
+        self.actions = vec![(6, Put), (3, Copy), (4, Multipart), (3, Convert), (10, Get), (4, Version), (1, Snapshot)];
         (self.clients, self.tasks_per_client, self.round, self.byte_budget) = (2, 1, Duration::from_secs(6), 2 * MIB);
         self.workers = WorkerPlan { count: 2, bandwidth: ByteSize::mib(1), kills: 2 };
         self.files.clients = 0;
@@ -198,7 +201,7 @@ impl Plan {
         self.buckets.push(other);
         use Action::*;
         let changes = [(10, Put), (10, PutNew), (10, Delete), (6, Multipart), (5, CloseContainer), (2, Rewrite)];
-        self.actions = changes.into_iter().chain([(20, Get), (4, Version), (2, Snapshot)]).collect();
+        self.actions = changes.into_iter().chain([(20, Get), (6, Copy), (4, Version), (2, Snapshot)]).collect();
         (self.clients, self.tasks_per_client, self.round, self.byte_budget) = (2, 1, Duration::from_secs(1), 6 * MIB);
         (self.files.clients, self.files.rounds, self.files.write_max) = (1, 20, 8 * KIB);
     }
@@ -228,7 +231,7 @@ fn choose_actions(random: &Random) -> Vec<(u32, Action)> {
         (8, ConditionalPut),
         (1, SlowPut),
         (1, SlowGet),
-        (2, Copy),
+        (6, Copy),
         (3, Rename),
         (2, Rewrite),
         (2, CloseContainer),

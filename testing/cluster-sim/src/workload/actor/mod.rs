@@ -1,6 +1,7 @@
 //! The clients of the workload. Each sends random requests through the client library, and reports them to the model.
 
 mod convert;
+mod copy;
 mod delete;
 mod list;
 mod multipart;

@@ -91,7 +91,7 @@ impl Actor {
     ) -> Option<()> {
         let writer = self.writer(bucket, content.length)?;
         let written = self.check(bucket, &format!("write {key}"), self.write(writer, content).await)?;
-        self.commit(bucket, key, vec![content], written, precondition).await
+        self.commit(bucket, key, content, written, precondition).await
     }
 
     /// Writes an object with a pause in the middle.
@@ -113,24 +113,7 @@ impl Actor {
         };
         let written = self.check(bucket, &format!("slow write {key}"), write.await)?;
         report::count("objects: slow writes");
-        self.commit(bucket, key, vec![content], written, None).await
-    }
-
-    /// Streams an object into a new key of any bucket that may store its data.
-    pub(super) async fn copy(&self, bucket: &Bucket, key: &str) -> Option<()> {
-        let found = self.lookup(bucket, key).await??;
-        let length = found.object.length();
-        self.can_afford(length).then_some(())?;
-        let target = self.random.pick(&self.shared.buckets)?;
-        let target = if bucket.plan.is_encrypted && !target.plan.is_encrypted { bucket } else { target };
-        let (mut download, mut writer) = (self.download(bucket, &found, 0..length)?, self.writer(target, length)?);
-        while let Some(bytes) = download.next().await? {
-            self.check(target, "write a copy", writer.write(bytes).await)?;
-        }
-        writer.renew(&self.context());
-        let written = self.check(target, "write a copy", writer.finish().await)?;
-        report::count("objects: copies");
-        self.commit(target, &target.new_key("new/"), found.object.parts.clone(), written, None).await
+        self.commit(bucket, key, content, written, None).await
     }
 
     /// Moves the object that a lookup has just returned.
@@ -213,11 +196,11 @@ impl Actor {
         &self,
         bucket: &Bucket,
         key: &str,
-        parts: Vec<Content>,
+        content: Content,
         written: Written,
         precondition: Option<Precondition>,
     ) -> Option<()> {
-        let object = bucket.model().new_object(parts, None);
+        let object = bucket.model().new_object(vec![content], None);
         let lock = (bucket.plan.has_lock && self.random.chance(0.5)).then(|| self.any_lock());
         let wire_lock =
             lock.map(|lock| om::Lock { mode: 1 + u32::from(lock.is_compliance), until_ms: lock.until_ms, held: None });

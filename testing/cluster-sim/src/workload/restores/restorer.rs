@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use ozone_client::copy::{Inherit, inherited_meta};
 use ozone_client::proto::om::v1::{self as om, RestoreState};
 use ozone_client::{KeyWriter, Written};
 use ozone_common::Error;
@@ -169,7 +170,8 @@ impl Restorer {
         let keys = Vec::from_iter(self.tree().into_keys().filter(|key| tops.iter().any(|top| key.starts_with(top))));
         let key = self.random.pick(&keys).cloned();
         match self.random.below(20) {
-            0..7 => self.put(self.any_key(&tops)?).await,
+            0..4 => self.put(self.any_key(&tops)?).await,
+            4..7 => self.copy(key?, self.any_key(&tops)?).await,
             7..12 => self.delete(key?).await,
             12..15 if self.plan.kind == Kind::Versioned => self.erase_version(key?).await,
             12..15 => self.rename(key?).await,
@@ -220,6 +222,32 @@ impl Restorer {
         client.commit_part(&context(), request).await?;
         let parts = vec![om::CompletedPart { part: 1, md5, checksum: None }];
         Ok(om::CompleteUpload { bucket, key, upload, parts, ..Default::default() })
+    }
+
+    /// Copies a key, or its state in a snapshot.
+    async fn copy(&mut self, key: String, to: String) -> Option<()> {
+        let snapshot = self.random.pick(&self.bucket().existing).filter(|_| self.random.chance(0.3)).cloned();
+        let (data, from) = match snapshot {
+            Some(name) => (*self.bucket().snapshots.get(&name)?.get(&key)?, format!(".snapshot/{name}/{key}")),
+            None => (*self.tree().get(&key)?, key),
+        };
+        // The copy of a restored key gets the true MD5 of its data, which identifies only data of some length.
+        (data.length >= 8).then_some(())?;
+        self.reader
+            .model
+            .lock()
+            .contents
+            .insert(Bytes::copy_from_slice(&Md5::digest(data.bytes(0..data.length))), data);
+        let (label, mut tree, info) = (format!("copy {from} to {to}"), self.tree(), self.info.clone());
+        tree.insert(to.clone(), data);
+        let lookup = om::LookupKey { bucket: self.address(), key: from.into(), ..Default::default() };
+        let source = self.check(&label, self.reader.client.copy_source(&context(), lookup).await)?;
+        let meta = Some(self.check(&label, inherited_meta(source.info(), Inherit::ALL))?);
+        let request = om::CommitKey { bucket: self.address(), key: to.into(), meta, ..Default::default() };
+        let copy = async |it: &ozone_client::Client| it.copy_key(&context(), &source, &info, request, |_| {}).await;
+        Box::pin(self.change(&label, tree, copy)).await?;
+        report::count("restores: copies");
+        Some(())
     }
 
     /// Deletes a key, or sometimes its directory.
