@@ -20,6 +20,8 @@ from suites.snapshots.testbed import OWNER, Site
 TREE = "--layout=FILE_SYSTEM_OPTIMIZED"
 DESCRIBED = {"ContentType": "text/csv", "ContentEncoding": "identity", "Metadata": {"a": "b"}, "Tagging": "c=d"}
 DATA = random.Random(1).randbytes(3 * MIB + 5)
+# Datanodes also write a few bytes for each block that they delete in the background.
+DELETE_RECORDS_MAX = 4096
 
 
 @pytest.fixture(scope="module")
@@ -146,7 +148,7 @@ def test_copies_and_truncates_share_blocks(site, alice, kind):
     alice.run("fs", "-cp", f"{source}/f", f"{target}/file")
     alice.run("fs", "-cp", f"{source}/f", f"{source}/g")
     alice.run("fs", "-mv", f"{source}/g", f"{target}/moved")
-    assert written(site) == before
+    assert written(site) - before < DELETE_RECORDS_MAX
 
     alice.run("sh", "key", "cp", "--no-share", f"{source}/f", f"{target}/own-key")
     alice.run("fs", "-cp", "--no-share", f"{source}/f", f"{target}/own-file")
@@ -156,7 +158,8 @@ def test_copies_and_truncates_share_blocks(site, alice, kind):
 
     before = written(site)
     alice.run("fs", "-concat", f"{target}/file", f"{source}/f")
-    assert (written(site), keys(alice, names[0])) == (before, [])
+    assert written(site) - before < DELETE_RECORDS_MAX
+    assert keys(alice, names[0]) == []
     length = len(DATA) + 1000
     alice.webhdfs("POST", f"{target}/file", "TRUNCATE", newlength=length)
     assert 0 < written(site) - before < MIB
