@@ -57,6 +57,8 @@ pub(crate) struct Tx<'a> {
     pub(super) shared_path: Option<String>,
     pub(super) writer: Writer,
     pub batch: Batch,
+    /// The rows of a nested transaction that has finished. They precede `batch`.
+    nested: Batch,
     pub hints: Vec<Hint>,
     pub(super) freed: Freed,
     /// The blocks whose owners this command has changed.
@@ -197,6 +199,7 @@ impl<'a> Tx<'a> {
             caller,
             writer: Writer::default(),
             batch: Batch::new(),
+            nested: Batch::new(),
             hints: Vec::new(),
             freed: Freed::new(stamp.now_ms.saturating_add(settings.read_token_ttl_ms)),
             owners: Owners::default(),
@@ -569,6 +572,13 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
+    /// Adds the effects of a nested transaction. They stay out of `batch`, because [`Self::finish`] would otherwise
+    /// derive rows from them again, and overwrite the nested changes of a bucket's row.
+    pub fn add_nested(&mut self, effects: Effects<Hint>) {
+        self.nested.extend(effects.rows);
+        self.hints.extend(effects.hints);
+    }
+
     /// Writes the accumulated rows, checks quotas and returns the command's effects.
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         self.preserve_touched_directories()?;
@@ -604,6 +614,10 @@ impl<'a> Tx<'a> {
         self.finish_eras()?;
         migrate::mark_new_cluster(&mut self);
         let reply = OmResponse { op: Some(reply) }.to_bytes();
+        if !self.nested.is_empty() {
+            self.nested.extend(self.batch);
+            self.batch = self.nested;
+        }
         Ok(Effects { rows: self.batch, reply: Ok(reply), hints: self.hints })
     }
 }

@@ -1,5 +1,5 @@
-//! Lets a restored key share the blocks of an earlier row, as a further [owner](super::owners). Within a bucket it joins
-//! their lineages, and in another it begins its own. Part rows and inline values are never shared, but copied.
+//! Lets a restored key share the blocks of an earlier row, as a further [owner](super::owners). Within a bucket it
+//! joins their lineages, and in another it begins its own. Part rows and inline values are never shared, but copied.
 
 use std::ops::Bound;
 

@@ -132,9 +132,7 @@ fn attempt(tx: &mut Tx<'_>, change: impl FnOnce(&mut Tx<'_>) -> Applied) -> Appl
     let mut inner = Tx::new(tx.settings, tx.view, tx.stamp, tx.caller.clone());
     (inner.expiry_ms, inner.writer, inner.enforces_quotas) = (tx.expiry_ms, tx.writer, false);
     let refused_part = change(&mut inner)?;
-    let effects = inner.finish(empty_response())?;
-    tx.batch.extend(effects.rows);
-    tx.hints.extend(effects.hints);
+    tx.add_nested(inner.finish(empty_response())?);
     Ok(refused_part)
 }
 

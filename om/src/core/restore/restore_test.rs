@@ -332,3 +332,15 @@ fn the_cost_follows_the_difference() {
         assert_eq!(small, large);
     }
 }
+
+#[test]
+fn a_step_that_ends_the_last_conversion_leaves_no_stale_directory() {
+    let mut bucket = Bucket::new(1, Layout::FileSystemOptimized);
+    bucket.steps("put other 1, snap s, write d/a 1, storage d/a 1, put d/b 1");
+    assert!(bucket.row().has_work);
+    let before = bucket.details();
+    let id = bucket.restore(&from("s", [])).id;
+    assert!(!bucket.row().has_work);
+    bucket.restore(&om::StartRestore { undo: id, ..Default::default() });
+    assert_eq!(bucket.details(), before);
+}

@@ -171,7 +171,7 @@ impl Checks<'_> {
         authorize(self.context, self.restore, self.user, op, self.ignores_modes)
     }
 
-    /// Checks that the user may read a file of the source in the restore's bucket. The walk has checked the directories.
+    /// Checks that the user may read a file of the restore's own bucket. The walk has checked the directories.
     pub fn read(&self, source: &Side) -> Result<(), CoreError> {
         if self.user.is_none() || source.row.is_directory() {
             return Ok(());

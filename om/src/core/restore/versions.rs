@@ -114,7 +114,7 @@ impl Sides<'_> {
         Ok(None)
     }
 
-    /// Returns whether a command after `sequence` has changed what clients see of a key in the restore's versioned bucket.
+    /// Returns whether a command after `sequence` has changed what clients see of a key in a versioned target.
     pub(super) fn has_new_period(&self, name: &[u8], sequence: u64) -> Result<bool, CoreError> {
         // A version that becomes current again has a new `since`, as has one that is converted.
         let is_new = |row: &KeyRow| {
