@@ -61,6 +61,7 @@ async fn each_wrong_count_is_named_and_gets_its_former_value() {
         (0, [1, 1], vec![("copies", 0, 1)]),
         (3, [1, 1], vec![("copies", 3, 1)]),
         (1, [0, 1], vec![("restores", 0, 1)]),
+        (1, [1, 0], vec![("restores", 0, 1)]),
         (1, [1, 5], vec![("restores", 5, 1)]),
         (0, [0, 1], vec![("copies", 0, 1), ("restores", 0, 1)]),
         // The sum is right, but deleting both owners of the second lineage would free the block.

@@ -230,7 +230,7 @@ async fn caller_gets_no_key_of_an_object_that_it_may_not_read() {
     for (op, code) in [
         (Op::CommitKey(om::CommitKey { segments: vec![borrowed], ..copy.clone() }), ErrorCode::PermissionDenied),
         (Op::CommitKey(om::CommitKey { segments: Vec::new(), ..copy.clone() }), ErrorCode::InvalidArgument),
-        (Op::SyncFile(om::SyncFile { segments: Vec::from_iter(segment), ..sync.clone() }), ErrorCode::PermissionDenied),
+        (Op::SyncFile(om::SyncFile { segment, ..sync.clone() }), ErrorCode::PermissionDenied),
         (Op::CommitPart(om::CommitPart { salt: encryption.salt, ..part }), ErrorCode::PermissionDenied),
         // Data and metadata must agree, or a reader would return ciphertext or fail.
         (Op::SyncFile(sync), ErrorCode::InvalidArgument),
@@ -351,7 +351,7 @@ async fn number_of_keys_and_of_segments_is_limited() {
     assert_eq!(file.last_block_lengths, [offset], "segments that share a block can only be merged together");
     let (blocks, grants) = (vec![block(&grant.ranges[0], 1, length)], vec![grant.id]);
     let sync = om::SyncFile { bucket: address(), lease, offset, length, blocks, grants, ..Default::default() };
-    let refused = fixture.call(Op::SyncFile(om::SyncFile { segments: vec![segment], ..sync })).await;
+    let refused = fixture.call(Op::SyncFile(om::SyncFile { segment: Some(segment), ..sync })).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::TooLarge);
     fixture.check_invariants();
 }

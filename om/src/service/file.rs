@@ -94,9 +94,10 @@ impl<L: Log> FileService<L> {
 
     /// Validates a `SyncFile` without shared blocks.
     pub(super) fn checked_sync(&self, context: &Context<'_>, request: om::SyncFile) -> Result<SyncFile, Error> {
-        let encrypted_length = if request.segments.is_empty() { 0 } else { request.length };
+        let segments: Vec<_> = request.segment.into_iter().chain(request.later_segments).collect();
+        let encrypted_length = if segments.is_empty() { 0 } else { request.length };
         Ok(SyncFile {
-            segments: self.encryption.checked_segments(request.segments, encrypted_length)?,
+            segments: self.encryption.checked_segments(segments, encrypted_length)?,
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
             lease: request.lease,

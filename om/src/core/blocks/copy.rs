@@ -158,8 +158,8 @@ impl Tx<'_> {
     /// Turns slices that another row keeps into further owners of their blocks. Each must have its length and birth.
     pub fn add_copies(&mut self, slices: &mut [Slice], replication: Replication) -> Result<(), CoreError> {
         for slice in slices {
-            self.owners.add_copy(self.view, slice.block, replication.stored(slice.sealed_length))?;
-            slice.lineage = self.stamp.sequence;
+            let bytes = replication.stored(slice.sealed_length);
+            slice.lineage = self.owners.add_copy(self.view, slice.block, bytes, self.stamp.sequence)?;
         }
         Ok(())
     }

@@ -17,6 +17,9 @@ use crate::tables::key::Slice;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::shared::{self, Lineage, SharedRow};
 
+/// The bits of a lineage's number that hold the sequence number of its command.
+const SEQUENCE_BITS: u32 = 47;
+
 /// The stored counts, with the changes that were made through this value.
 #[derive(Default)]
 pub(crate) struct Owners {
@@ -24,6 +27,8 @@ pub(crate) struct Owners {
     copied: BTreeMap<u64, CopiedRow>,
     /// The change of [`GlobalCounter::CopiedBytes`].
     copied_bytes: i64,
+    /// The number of lineages that were added to each block.
+    added: BTreeMap<u64, u64>,
 }
 
 /// What remains of a block after the removal of an owner. The numbers are the bytes that were counted for the owner.
@@ -60,9 +65,14 @@ impl Owners {
         Ok(())
     }
 
-    /// Adds a lineage to a block that takes `block_bytes` after replication.
-    pub(super) fn add_copy(&mut self, view: &dyn Read, block: u64, block_bytes: u64) -> Result<()> {
-        self.change_copies(view, block, block_bytes, |copies| copies + 1)
+    /// Adds a lineage to a block that takes `block_bytes` after replication, in the command `sequence`. Returns its
+    /// [number](Slice::lineage).
+    pub(super) fn add_copy(&mut self, view: &dyn Read, block: u64, block_bytes: u64, sequence: u64) -> Result<u64> {
+        self.change_copies(view, block, block_bytes, |copies| copies + 1)?;
+        let added = self.added.entry(block).or_default();
+        let number = *added << SEQUENCE_BITS | sequence;
+        *added += 1;
+        Ok(number)
     }
 
     /// Changes the number of a block's copies. `block_bytes` applies if the block had none.

@@ -328,6 +328,10 @@ pub(crate) fn delete(
             Error::new(ErrorCode::KeyChanged, format!("`{path}` was not deleted: it was modified or opened")).into()
         );
     }
+    if bucket.layout() == Layout::FileSystemOptimized && path.as_bytes().ends_with(b"/") && !entry.row.is_subdirectory()
+    {
+        return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
+    }
     let response = Op::PathDeleted(om::PathDeleted::default());
     if bucket.versioning() != Versioning::Off {
         let deleted = tx.delete_key(&bucket, &entry.location, Some(&entry.row))?;

@@ -15,6 +15,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 use super::file;
 use crate::core::command::*;
 use crate::core::directories::stat;
+use crate::core::metered_bucket::MeteredBucket;
 use crate::core::queries::read;
 use crate::core::test_support::{CoreFixture, ModelHistory, SETTINGS, address, bucket, client, name, put, seeds};
 use crate::core::{NamespaceView, find_bucket, invariants};
@@ -738,6 +739,15 @@ fn conditional_delete_rejects_opened_appended_or_replaced_file() {
         test.expect("unchanged", delete(third.generation), None);
         test.expect("already deleted", delete(third.generation), Some(ErrorCode::KeyNotFound));
     }
+}
+
+#[test]
+fn a_final_slash_deletes_no_file() {
+    let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
+    test.put("a");
+    let address = test.address.clone();
+    let delete = Command::DeletePath { address, path: name(b"a/"), recursive: true, to_trash: false, if_closed_at: 0 };
+    assert_eq!(test.fixture.run(delete).unwrap_err(), ErrorCode::NotADirectory);
 }
 
 #[test]

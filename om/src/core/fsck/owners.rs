@@ -97,8 +97,8 @@ impl Recount {
     fn add_owner(&mut self, bucket: Bucket, slice: &Slice) {
         self.slices += 1;
         let lineage = Lineage::of(bucket.id, slice);
-        // Only a restore gives the first lineage a second owner. A copy can also have a block twice.
-        if bucket.has_restores && (lineage.number == 0 || self.lineages.contains_key(&lineage)) {
+        // Only a restore gives a lineage a second owner.
+        if bucket.has_restores {
             self.lineages.entry(lineage).or_default().actual += 1;
         }
     }

@@ -29,7 +29,8 @@ pub struct Slice {
     /// block.
     #[prost(uint64, tag = "7")]
     pub committed: u64,
-    /// Sequence number of the command in which a copy shared the block; 0 = none. Since layout version 5.
+    /// Sequence number of the command in which a copy shared the block, plus 2⁴⁷ for each time that the command had
+    /// shared it before; 0 = none. Since layout version 5.
     #[prost(uint64, tag = "8")]
     pub lineage: u64,
 }
