@@ -97,6 +97,12 @@ impl<'a> Inode<'a> {
         })
     }
 
+    /// Returns whether the group, others and each entry of the ACL have all permissions in `wanted`.
+    pub fn allows_others(&self, wanted: u32) -> bool {
+        let named = access_entries(self.acl).map(|(_, _, bits)| bits);
+        named.chain([self.mode >> 3, self.mode]).all(|bits| bits & wanted == wanted)
+    }
+
     /// Returns the attributes with another mode.
     pub const fn with_mode(self, mode: u32) -> Self {
         Self { mode, ..self }

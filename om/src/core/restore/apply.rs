@@ -10,13 +10,13 @@ use ozone_proto::om::v1::{self as om, RestoreAction, RestoreState, om_response::
 
 use super::change::{Base, Change, Kind, OPEN, is_unchanged, with_meta};
 use super::directory::{self, Applied};
-use super::other_bucket::{requested_attributes, set_ownership};
+use super::other_bucket::{OWNER, requested_attributes, set_ownership};
 use super::permitted::Permitted;
 use super::rights::{Checks, Rights};
 use super::sides::{Shape, Side, Sides};
 use super::{Restore, record, tally, without_slash};
 use crate::core::CoreError;
-use crate::core::command::Rename;
+use crate::core::command::{NewAttributes, Rename};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{self, Directory, Entry, EntryLocation, Path, child_row_name, innermost};
 use crate::core::directories::{original, tree};
@@ -236,7 +236,9 @@ impl<'a, 't> Applier<'a, 't> {
             return Err(skipped("`.snapshot` is reserved, because its directory may have snapshots"));
         }
         let Some(first) = parent.missing_rows.len().checked_sub(missing.len()) else {
-            return Ok(self.tx.prepare_location(&self.bucket, &self.key()?, true, NewEntry::Object)?.0);
+            let private = NewAttributes::with_mode(OWNER);
+            let entry = if parent.is_closed { NewEntry::Directory(&private) } else { NewEntry::Object };
+            return Ok(self.tx.prepare_location(&self.bucket, &self.key()?, true, entry)?.0);
         };
         for (part, source) in missing.iter().zip(&parent.missing_rows[first..]) {
             let location = EntryLocation { name: child_row_name(innermost(&ancestors), part, true), ancestors };

@@ -137,6 +137,23 @@ fn a_replication_returns_unless_the_bucket_has_changed_it() {
 }
 
 #[test]
+fn a_checksum_that_only_one_side_stores_is_neither_a_difference_nor_lost() {
+    let store = |checksum| |row: KeyRow| KeyRow { content: Content { checksum, ..row.content }, ..row };
+    let stored = || Some(crate::core::keys::checksum::row_of(0));
+    let mut bucket = files("write changed 1, write same 1, chmod same 640, snap s");
+    bucket.steps("chmod changed 600, chmod same 600, chmod same 640");
+    // Encryption in the background does this.
+    edit(&bucket, "changed", store(stored()));
+    edit(&bucket, "same", store(stored()));
+    assert_eq!(bucket.restore(&from("s", [])).done, Some(om::RestoreCounts { updated: 1, ..Default::default() }));
+    assert_eq!(["changed", "same"].map(|path| bucket.find(path).unwrap().content.checksum), [stored(), stored()]);
+
+    bucket.steps("snap t, chmod same 600, chmod same 640");
+    edit(&bucket, "same", store(None));
+    assert_eq!(bucket.plan(&from("t", [])).unwrap().changes, []);
+}
+
+#[test]
 fn a_lock_returns_but_is_never_weakened_or_copied() {
     let mut bucket = Bucket::new(1, Layout::ObjectStore);
     bucket.update(BucketChange { versioning: Some(Versioning::Enabled), ..BucketChange::default() });

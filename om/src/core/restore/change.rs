@@ -81,6 +81,9 @@ pub(super) struct Parent {
     /// The ID of a restore from another bucket. Its new directories do not get the permissions of `like`, so it
     /// recognizes them by this [mark](Restore::directory_mark).
     pub created_by: Option<u64>,
+    /// Whether the path's source is in another bucket, below a closed directory. Its copy is then
+    /// [private](super::other_bucket), and so are the missing directories above it.
+    pub is_closed: bool,
 }
 
 impl Parent {
@@ -204,9 +207,6 @@ impl Restore {
     /// Returns the source's row as it applies in the path `index`. A copy at another path may get another owner, and
     /// has no lock, no quotas and no permission to have snapshots.
     pub(super) fn with_owner(&self, index: usize, source: KeyRow) -> KeyRow {
-        if let Some(other) = &self.other {
-            return other.inherited(source);
-        }
         if self.row.paths.get(index).is_none_or(|path| path.to.is_empty()) {
             return source;
         }
@@ -248,6 +248,9 @@ impl Restore {
             Base::Kept { .. } => (source.metadata.modified_ms, own.age_start_ms()),
         };
         let target_replication = target_replication(own, source);
+        // Of two rows with the same data, one may store the CRC32C that the other derives. See `keys::checksum`.
+        let has_both = own.content.checksum.is_some() && source.content.checksum.is_some();
+        let checksum = if has_both || own.is_directory() { source } else { stored }.content.checksum.clone();
 
         let (from, data) =
             (source.metadata.meta.clone().unwrap_or_default(), stored.metadata.meta.clone().unwrap_or_default());
@@ -317,7 +320,7 @@ impl Restore {
                 } else {
                     stored.content.etag_parts
                 },
-                checksum: source.content.checksum.clone(),
+                checksum,
                 target_replication,
                 // These stay with the data.
                 length: own.content.length,

@@ -338,6 +338,17 @@ fn restore_across(bucket: &mut Bucket, source: &Contents, request: om::StartRest
     let restored = without(actual, &|path| !is_restored(path) || is_tree && top.is_empty() && path == target);
     let copies = restored.iter().map(|(path, seen)| (path.clone(), as_copied(seen, has_time)));
     assert_same(&copies.collect(), &expected.collect(), &context);
+    let mode = |seen: &Seen| seen.metadata.metadata.attributes.as_ref().and_then(|it| it.mode.checked_sub(1));
+    let is_unreadable = |seen: &Seen| mode(seen).is_some_and(|mode| mode & 0o004 == 0);
+    // A directory that was there keeps its mode.
+    for (path, seen) in
+        restored.iter().filter(|(path, _)| is_tree && !(path.ends_with('/') && before.contains_key(*path)))
+    {
+        let origin = path.replacen(&target, &top, 1);
+        let is_closed = source.iter().any(|(above, seen)| is_under(&origin, above, true) && is_unreadable(seen));
+        let is_private = mode(seen).is_some_and(|mode| mode & !0o700 == 0);
+        assert!(is_private || !is_closed, "`{path}` is open in {context}");
+    }
     for path in restored.keys().filter(|path| !before.contains_key(*path)) {
         let key::Metadata { owner, acl, meta, .. } = bucket.find(path).unwrap().metadata;
         let s3_acl = meta.and_then(|meta| meta.s3_acl);

@@ -153,3 +153,54 @@ fn no_file_enters_a_directory_that_a_client_has_created_meanwhile() {
     test.steps("mkdir d");
     assert_eq!((skipped(&test.finish(id)), test.listing()), ("d/ d/a".to_owned(), "d/ e/ e/a=1".to_owned()));
 }
+
+/// Returns each path of a bucket, with its mode if it has one.
+fn modes(test: &Bucket) -> String {
+    let shown = test.contents().into_iter().skip(1).map(|(path, seen)| {
+        let mode = seen.metadata.metadata.attributes.and_then(|it| it.mode.checked_sub(1));
+        mode.map_or_else(|| path.clone(), |mode| format!("{path}={mode:o}"))
+    });
+    Vec::from_iter(shown).join(" ")
+}
+
+#[test]
+fn what_was_closed_anywhere_on_its_path_is_private() {
+    let all = || om::RestorePath { to: "all".into(), ..path("") };
+    for (steps, restored, expected) in [
+        ("chmod / 755", all(), "all/ all/d/ all/d/f"),
+        ("chmod / 755, chmod d 700", path("d/f"), "d/=700 d/f=600"),
+        ("chmod / 755, chmod d 744", path(""), "d/=700 d/f=600"),
+        ("chmod / 755, chmod d/f 604", path("d/f"), "d/ d/f=600"),
+        ("chmod / 750", all(), "all/=700 all/d/=700 all/d/f=600"),
+        ("chmod / 700", path(""), "d/=700 d/f=600"),
+        ("chmod d/f 644", path(""), "d/=700 d/f=600"),
+    ] {
+        let mut test = two_buckets(TREE, &format!("put d/f 1, {steps}"));
+        let status = test.steps("chmod / 755").restore(&across([restored]));
+        assert_eq!((status.state(), modes(&test)), (RestoreState::Done, expected.to_owned()), "{steps}");
+    }
+    // Between buckets that are not shared, the grants of the target apply.
+    let mut test = two_buckets(TREE, "put d/f 1");
+    test.restore(&across([]));
+    assert_eq!(modes(&test), "d/ d/f");
+}
+
+#[test]
+fn a_second_restore_closes_what_was_closed_since() {
+    let mut test = two_buckets(TREE, "chmod / 755, write d/f 1, put f 1, put open 1");
+    test.steps("chmod / 755").restore(&across([]));
+    test.switch(at()).steps("chmod d 700, chmod f 600, drop s, snap s").switch(second());
+    let request = across([om::RestorePath { overwrite: true, ..path("") }]);
+    assert_eq!(test.restore(&request).done.unwrap().replaced, 2);
+    assert_eq!(modes(&test), "d/ d/f=600 f=600 open");
+    assert_eq!(test.plan(&request).unwrap().changes, []);
+}
+
+#[test]
+fn nothing_private_enters_a_bucket_that_does_not_enforce_modes() {
+    let mut test = two_buckets(TREE, "put d/f 1, put f 1, put open 1, chmod d 700, chmod f 600");
+    test.update(BucketChange { posix_permissions: Some(false), ..BucketChange::default() });
+    let status = test.restore(&across([]));
+    assert_eq!((status.state(), skipped(&status)), (RestoreState::Incomplete, "d/ f".to_owned()));
+    assert_eq!(test.listing(), "open=1");
+}

@@ -15,9 +15,9 @@ use ozone_proto::om::v1::om_request::Op;
 
 use super::change::{Base, Change, Kind, Parent, acl_within, lock_of, stronger_lock, with_meta, without_lock};
 use super::directory::quotas;
-use super::modes;
 use super::rights::{Checked, Checks, Rights, controls};
 use super::sides::{Side, Sides};
+use super::{modes, other_bucket};
 use crate::core::CoreError;
 use crate::core::access::native;
 use crate::core::buckets::controls::effective_owner;
@@ -120,7 +120,7 @@ impl Checks<'_> {
         }
         if !source.row.is_directory() {
             let stored = Sides::unrestricted(view, restore).reread(source)?;
-            *source = Side { row: restore.with_owner(change.index, stored.row), ..stored };
+            *source = Side { row: other_bucket::inherited(stored.row, source.row.has_mode()), ..stored };
             self.check_encryption(&source.row)?;
         }
         let Some(user) = self.user else { return self.put_with_lock(&source.row, None) };

@@ -215,14 +215,20 @@ impl<'a> Sides<'a> {
         })
     }
 
-    fn find(&self, path: &[u8], state: State<'_>, requested: &RestorePath) -> Result<Found, CoreError> {
-        let State { bucket, as_of, permissions } = state;
-        let mut root = bucket.root();
-        if let Some(sequence) = as_of
+    /// Returns the row of the bucket's root on one side.
+    pub fn root(&self, state: State<'_>) -> Result<KeyRow, CoreError> {
+        let mut root = state.bucket.root();
+        if let Some(sequence) = state.as_of
             && let Some((_, snapshot)) = Scope::root(state.id()).at(self.view, sequence)?
         {
             root.metadata.attributes = snapshot.root_attributes;
         }
+        Ok(root)
+    }
+
+    fn find(&self, path: &[u8], state: State<'_>, requested: &RestorePath) -> Result<Found, CoreError> {
+        let State { bucket, as_of, permissions } = state;
+        let root = self.root(state)?;
         if path.is_empty() {
             return Ok((Some(Side { name: Bytes::new(), row: root, place: Place::Side }), Vec::new(), 0));
         }

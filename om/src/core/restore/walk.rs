@@ -13,7 +13,7 @@ use super::change::{Change, Kind, Parent};
 use super::changed::{self, Names};
 use super::confirmed::{self, Since};
 use super::moves::{MovesBack, Within};
-use super::other_bucket::OtherBucket;
+use super::other_bucket::{NEEDS_MODES, inherited};
 use super::sides::{Level, Pair, Shape, Side, Sides, directory_prefix};
 use super::versions::ERASED;
 use super::without_slash;
@@ -55,6 +55,8 @@ struct Frame {
     obstacle: Option<String>,
     /// Whether the entry itself was changed after the confirmed dry run.
     is_unconfirmed: bool,
+    /// Whether the entry is from another bucket, and its copy is [private](super::other_bucket).
+    is_private: bool,
     parent: Arc<Parent>,
     /// What the entry's own children expect of it.
     as_parent: Option<Arc<Parent>>,
@@ -122,6 +124,12 @@ impl<'a> Walk<'a> {
             missing_rows: source_rows.skip(top.source_ancestors.len().saturating_sub(top.missing)).collect(),
             lasting: top.pair.source.is_none().then_some(top.source_ancestors.len()),
             created_by: None,
+            is_closed: match &restore.other {
+                Some(other) => {
+                    other.is_closed_below(&sides.root(sides.source())?, &top.source_ancestors, &restore.bucket)
+                }
+                None => false,
+            },
         };
         let mut walk = Self {
             sides,
@@ -175,7 +183,11 @@ impl<'a> Walk<'a> {
     }
 
     fn push(&mut self, pair: Pair, path: Vec<u8>, parent: Arc<Parent>, origin: Option<(Vec<u8>, Vec<DirectoryId>)>) {
-        let obstacle = self.obstacle(&pair, &path);
+        let restore = self.sides.restore;
+        let copied = restore.other.as_ref().zip(pair.source.as_ref());
+        let is_private = copied.is_some_and(|(other, source)| parent.is_closed || other.is_closed(&source.row));
+        let is_exposed = is_private && !restore.bucket.posix_permissions;
+        let obstacle = self.obstacle(&pair, &path).or_else(|| is_exposed.then(|| NEEDS_MODES.to_owned()));
         let (after, children, as_parent) = Default::default();
         let frame = Frame {
             pair,
@@ -184,6 +196,7 @@ impl<'a> Walk<'a> {
             origin,
             obstacle,
             is_unconfirmed: false,
+            is_private,
             parent,
             as_parent,
             after,
@@ -271,7 +284,11 @@ impl<'a> Walk<'a> {
         let parent = frame.as_parent.get_or_insert_with(|| {
             Arc::new(Parent {
                 id: frame.pair.before.as_ref().and_then(|side| side.row.directory_id()),
-                like: directory(&frame.pair.source).map(|side| restore.with_owner(index, side.row.clone())),
+                like: directory(&frame.pair.source).map(|side| match restore.other {
+                    Some(_) => inherited(side.row.clone(), frame.is_private),
+                    None => restore.with_owner(index, side.row.clone()),
+                }),
+                is_closed: frame.is_private,
                 created_by: restore.before.filter(|_| restore.other.is_some()),
                 ..Parent::default()
             })
@@ -366,8 +383,8 @@ impl<'a> Walk<'a> {
         }
         let delete = |before: &Side| Kind::Delete { before: before.row.clone() };
         let put = |source: &Side, before: Option<&Side>| {
-            if let Some(other) = &restore.other {
-                return self.copy(other, source, before.map(|before| &before.row));
+            if restore.other.is_some() {
+                return self.copy(source, before.map(|before| &before.row));
             }
             let source = Side { row: restore.with_owner(self.index, source.row.clone()), ..source.clone() };
             // A snapshot has the data from before a wrong default gave it a key that its readers may lack.
@@ -407,7 +424,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the change that puts an entry of another bucket in the place of `before`, which is of the same type.
-    fn copy(&self, other: &OtherBucket, source: &Side, before: Option<&KeyRow>) -> Option<Kind> {
+    fn copy(&self, source: &Side, before: Option<&KeyRow>) -> Option<Kind> {
         let with_row = |row| Side { name: source.name.clone(), row, place: source.place };
         match before {
             // An existing directory keeps its attributes, but S3 must show it if it shows the source.
@@ -418,8 +435,11 @@ impl<'a> Walk<'a> {
                     Kind::Update { source: with_row(explicit), before: before.clone() }
                 })
             }
-            Some(before) if self.sides.restore.is_copy_of(other, before, &source.row) => None,
-            _ => Some(Kind::Put { source: with_row(other.inherited(source.row.clone())), before: before.cloned() }),
+            _ => {
+                let row = inherited(source.row.clone(), self.frame().is_private);
+                let is_present = before.is_some_and(|before| self.sides.restore.is_copy_of(before, &row));
+                (!is_present).then(|| Kind::Put { source: with_row(row), before: before.cloned() })
+            }
         }
     }
 
