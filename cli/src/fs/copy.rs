@@ -14,6 +14,7 @@ use ozone_common::name::POSIX_ACL;
 use super::list::for_each_entry;
 use super::threads::{Queue, Tuning};
 use super::transfer::{self, GetArgs, PutArgs, create_options};
+use super::warnings::Warnings;
 use super::{FsShell, address, globs, is_bucket_root, split_last, visit};
 use crate::exit::Usage;
 
@@ -54,6 +55,7 @@ impl CopyArgs {
             };
         }
         let from = globs::expand(shell, from).await?;
+        let warnings = Warnings::default();
         self.tuning
             .sources(&from, async |path| {
                 let location = shell.resolve(path)?;
@@ -61,13 +63,13 @@ impl CopyArgs {
                 if is_within(&target, &location) {
                     bail!("cannot copy `{path}` into itself");
                 }
-                let copied = self.copy(shell, &location, &target).await.with_context(|| format!("`{path}`"));
+                let copied = self.copy(shell, &warnings, &location, &target).await.with_context(|| format!("`{path}`"));
                 visit::blame_destination(to, copied)
             })
             .await
     }
 
-    async fn copy(&self, shell: &FsShell, from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
+    async fn copy(&self, shell: &FsShell, warnings: &Warnings, from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
         let Inode { mut status, base_mode, .. } = shell.fs.inode(&shell.context(), from).await?;
         // The displayed mode of a private object would admit more users to the copy than to the object.
         let base_mode = base_mode.filter(|_| self.preserve.as_ref().is_some_and(|it| it.contains(['p', 'a'])));
@@ -78,7 +80,9 @@ impl CopyArgs {
             for_each_entry(shell, from, async |entry| {
                 let from = from.join(&entry.name)?;
                 let to = to.join(&entry.name)?;
-                queue.add(entry.is_directory, async move { Box::pin(self.copy(shell, &from, &to)).await }).await
+                queue
+                    .add(entry.is_directory, async move { Box::pin(self.copy(shell, warnings, &from, &to)).await })
+                    .await
             })
             .await?;
             queue.run().await?;
@@ -88,7 +92,11 @@ impl CopyArgs {
             let options = Creation { mode: base_mode.unwrap_or(options.mode), ..options };
             let source = shell.fs.copy_source(&shell.context(), from).await?;
             let source = if self.no_share { source.without_sharing() } else { source };
-            Box::pin(shell.fs.copy_file(&shell.context(), &source, to, options)).await?;
+            let has_all_tags = Box::pin(shell.fs.copy_file(&shell.context(), &source, to, options)).await?;
+            if !has_all_tags && let ResolvedPath::In(bucket, path) = to {
+                let path = format!("/{}/{}/{}", bucket.volume, bucket.bucket, String::from_utf8_lossy(path));
+                warnings.add(&path, "the tags are left out; they need s3:GetObjectTagging and s3:PutObjectTagging");
+            }
         }
         let Some(letters) = &self.preserve else { return Ok(()) };
         Ok(shell.preserve(is_bucket_root(from), to, preserved(&status, letters)).await?)

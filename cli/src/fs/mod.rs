@@ -21,6 +21,7 @@ mod transfer;
 mod trash;
 mod usage;
 mod visit;
+mod warnings;
 
 use std::process::ExitCode;
 

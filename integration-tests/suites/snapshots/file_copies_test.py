@@ -3,6 +3,7 @@
 import base64
 import functools
 import hashlib
+import json
 import os
 import random
 import signal
@@ -205,7 +206,7 @@ def test_a_move_admits_no_further_users(site, alice, bob):
 
     assert "does not enforce its mode" in failed_move(alice, f"{private}/secret", f"{flat}/secret")
     assert "no default encryption" in failed_move(alice, f"{private}/sealed", shared)
-    assert "only the owner has access" in alice.attempt("fs", "-mv", f"{private}/object", shared).stderr
+    assert "the mode is narrowed" in alice.attempt("fs", "-mv", f"{private}/object", shared).stderr
     assert "Permission denied" in bob.attempt("fs", "-cat", f"{shared}/object").stderr
     assert (keys(alice, "private"), keys(alice, "flat")) == (["sealed", "secret"], [])
 
@@ -219,6 +220,71 @@ def test_a_move_admits_no_further_users(site, alice, bob):
     errors = failed_move(bob, f"{shared}/team", f"{shared}/kept/file", own)
     assert f"cannot move `{shared}/kept/file`" in errors and "keep the group" in errors and "keep the owner" in errors
     assert (keys(bob, "bobs"), bob.run("fs", "-stat", "%a %u", f"{own}/team")) == (["team"], "644 bob\n")
+
+
+def test_a_move_keeps_out_those_whom_the_way_to_the_source_kept_out(site, alice, bob):
+    source, target = (site.create_bucket(name, TREE) for name in ["way-source", "way-target"])
+    flat = site.create_bucket("way-flat", "--layout=obs")
+    alice.run("fs", "-chmod", "755", target)
+    alice.run("fs", "-mkdir", "-p", f"{source}/closed/tree")
+    alice.run("fs", "-touchz", *(f"{source}/{key}" for key in ["private", "team", "open", "closed/f", "closed/tree/f"]))
+    alice.run("fs", "-chmod", "700", f"{source}/closed")
+    assert "does not enforce" in failed_move(alice, f"{source}/closed/f", f"{flat}/f")
+    for root, path, mode in [
+        ("700", "private", "600"),
+        ("750", "team", "640"),
+        ("755", "open", "644"),
+        ("755", "closed/f", "600"),
+        ("755", "closed/tree", "700"),
+    ]:
+        alice.run("fs", "-chmod", root, source)
+        moved = alice.attempt("fs", "-mv", f"{source}/{path}", target)
+        assert (moved.returncode, "the mode is narrowed" in moved.stderr) == (0, path != "open"), moved
+        assert alice.run("fs", "-stat", "%a", f"{target}/{os.path.basename(path)}") == f"{mode}\n", path
+    for path in ["private", "team", "open", "f", "tree/f"]:
+        assert (bob.attempt("fs", "-cat", f"{target}/{path}").returncode == 0) == (path == "open"), path
+
+
+def test_a_move_takes_only_a_safe_file_for_its_copy(site, alice, bob, directory):
+    source, target = (site.create_bucket(name, TREE) for name in ["equal-source", "equal-target"])
+    alice.run("fs", "-chmod", "777", target)
+    (local := directory / "local").write_bytes(b"text")
+    for name, user in {"foreign": bob, "wide": alice, "plain": alice}.items():
+        alice.run("fs", "-put", local, f"{source}/{name}")
+        user.run("fs", "-put", local, f"{target}/{name}")
+    alice.s3.put_object(Bucket="equal-source", Key="single", Body=DATA)
+    single = site.create_bucket("equal-single", TREE, "--replication=ONE")
+    alice.run("sh", "key", "cp", f"{source}/single", f"{single}/single")
+    site.admin.run("sh", "bucket", "set-replication-config", single, "--replication=THREE")
+
+    assert "not a safe copy" in failed_move(alice, f"{source}/single", single)
+    assert "not a safe copy" in failed_move(alice, f"{source}/foreign", target)
+    alice.run("fs", "-mv", f"{source}/wide", target)
+    assert alice.run("fs", "-stat", "%a", f"{target}/wide") == "600\n"
+    encrypt(alice, "equal-target")
+    assert "not a safe copy" in failed_move(alice, f"{source}/plain", target)
+    assert keys(alice, "equal-source") == ["foreign", "plain", "single"]
+
+
+@pytest.mark.parametrize("denied", ["read", "set"])
+def test_cp_leaves_out_tags_that_the_user_may_not_copy(site, alice, bob, denied):
+    names = [f"tags-{denied}-source", f"tags-{denied}-target"]
+    source, target = (site.create_bucket(name) for name in names)
+    reads = ["s3:GetObject", "s3:ListBucket", *(["s3:GetObjectTagging"] if denied == "set" else [])]
+    writes = [*reads, "s3:PutObject", *(["s3:PutObjectTagging"] if denied == "read" else [])]
+    for name, actions in zip(names, [reads, writes], strict=True):
+        resources = [f"arn:aws:s3:::{name}", f"arn:aws:s3:::{name}/*"]
+        allow = {"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": actions, "Resource": resources}
+        alice.s3.put_bucket_policy(Bucket=name, Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
+    for key in "fg":
+        alice.s3.put_object(Bucket=names[0], Key=key, Body=b"text", **DESCRIBED)
+
+    assert bob.attempt("sh", "key", "cp", f"{source}/f", f"{target}/key").returncode != 0
+    copied = bob.attempt("fs", "-cp", f"{source}/f", f"{source}/g", target)
+    assert (copied.returncode, copied.stderr.count("the tags are left out")) == (0, 1), copied
+    assert keys(alice, names[1]) == ["f", "g"]
+    found = alice.s3.get_object(Bucket=names[1], Key="f")
+    assert (found["Body"].read(), found["Metadata"], found.get("TagCount", 0)) == (b"text", {"a": "b"}, 0)
 
 
 def test_a_move_names_what_stays_and_continues_when_run_again(site, alice):

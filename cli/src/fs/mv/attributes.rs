@@ -2,103 +2,52 @@
 //!
 //! ORDER: a copy is created for its owner alone. It gets its mode and POSIX ACL only after its group.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
 use anyhow::{Result, ensure};
-use bytes::Bytes;
-use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{self as om, SetAttributes};
 use ozone_common::name::POSIX_ACL;
-use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
 
 use super::tree::UNFINISHED;
+use super::way::enforces_modes;
 use super::{Location, Move};
-use crate::fs::FsShell;
-use crate::render;
-
-/// What modes mean in a bucket.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Modes {
-    /// They protect nothing.
-    Ignored,
-    /// They are enforced, and the bucket's root admits only its owner.
-    Private,
-    /// They are enforced, and other users may pass the root. An entry without a mode is readable for them.
-    Shared,
-}
-
-impl Modes {
-    pub async fn of(shell: &FsShell, address: &om::BucketAddress, bucket: &om::BucketInfo) -> Result<Self> {
-        if !bucket.posix_permissions || bucket.ranger.as_ref().is_some_and(|binding| binding.path.is_empty()) {
-            return Ok(Self::Ignored);
-        }
-        let root = shell.fs.status(&shell.context(), &ResolvedPath::In(address.clone(), Bytes::new())).await?;
-        Ok(if root.mode & 0o011 == 0 { Self::Private } else { Self::Shared })
-    }
-}
-
-/// The differences between moved entries and their sources. Each is printed once, when the command ends.
-#[derive(Default)]
-pub struct Warnings(RefCell<BTreeMap<String, (String, u64)>>);
-
-impl Warnings {
-    pub fn add(&self, path: &Location, text: impl Into<String>) {
-        self.0.borrow_mut().entry(text.into()).or_insert_with(|| (path.to_string(), 0)).1 += 1;
-    }
-}
-
-impl Drop for Warnings {
-    fn drop(&mut self) {
-        for (text, (first, count)) in self.0.get_mut() {
-            let others = if *count > 1 { format!(" and {} more", *count - 1) } else { String::new() };
-            print_stderr(render::name(format!("warning: `{first}`{others}: {text}").as_bytes()));
-        }
-    }
-}
 
 impl Move<'_> {
     /// Returns the mode that the entry is to have, or `None` if the destination's rules for objects are to apply.
     ///
     /// # Errors
-    /// Fails if the entry's mode or ACL keeps readers out, and would not do so in the destination.
+    /// Fails if a mode or an ACL keeps readers from the entry, and the destination does not enforce modes.
     pub fn mode(&self) -> Result<Option<u32>> {
         let status = FileStatus::from(self.info.clone());
         let stored = self.info.attributes.as_ref().and_then(|attributes| attributes.mode);
-        let (source, target) = (self.route.source_modes, self.route.target_modes);
+        let enforced = stored.filter(|_| enforces_modes(&self.route.source));
         let warn = |text| self.warnings.add(&self.to, text);
-        Ok(match (stored.filter(|_| source != Modes::Ignored), target) {
-            (Some(mode), Modes::Ignored) => {
-                let readable = if status.is_directory { 0o055 } else { 0o044 };
-                ensure!(
-                    mode & readable == readable && !status.has_acl(),
-                    "the destination does not enforce its mode and ACL; to give them up, use -cp and -rm"
-                );
+        if !enforces_modes(&self.route.target) {
+            let readable = if status.is_directory { 0o055 } else { 0o044 };
+            ensure!(
+                self.lost_bits == 0 && enforced.is_none_or(|mode| mode & readable == readable && !status.has_acl()),
+                "the destination does not enforce its mode and ACL, or those of its directories; \
+                 to give them up, use -cp and -rm"
+            );
+            if enforced.is_some() {
                 warn("the bucket does not enforce modes, so its policies and native ACLs decide on access");
-                stored
             }
-            (Some(mode), _) => {
-                if (source, target) == (Modes::Private, Modes::Shared) && mode & 0o077 != 0 {
-                    warn("the mode admits other users, whom the root of the source's bucket kept out");
-                }
-                stored
-            }
-            (None, Modes::Ignored) => stored,
-            (None, Modes::Shared) if source != Modes::Shared => {
-                warn("only the owner has access, because the default mode would admit all users; use -chmod to share");
-                Some(if status.is_directory { 0o700 } else { 0o600 })
-            }
-            (None, _) => None,
-        })
+            return Ok(stored);
+        }
+        if self.lost_bits == 0 {
+            return Ok(enforced);
+        }
+        if status.mode & self.lost_bits != 0 {
+            warn("the mode is narrowed, because its old bucket or directory kept users out; use -chmod to share");
+        }
+        Ok(Some(status.mode & !self.lost_bits))
     }
 
     /// Returns the attributes with which to create an entry that is to have `mode`.
     pub fn initial_attributes(&self, mode: Option<u32>) -> Option<om::Attributes> {
         let private = if self.info.is_directory { 0o700 } else { 0o600 };
-        let mode = mode.map(|mode| if self.route.target_modes == Modes::Ignored { mode } else { private });
+        let mode = mode.map(|mode| if enforces_modes(&self.route.target) { private } else { mode });
         let block_size = self.info.attributes.as_ref().map_or(0, |attributes| attributes.block_size);
         (mode.is_some() || block_size != 0).then(|| om::Attributes { mode, block_size, ..om::Attributes::default() })
     }
@@ -109,13 +58,15 @@ impl Move<'_> {
         fs.set_attributes(&self.shell.context(), &self.to.resolved(), change).await
     }
 
-    /// Changes the attributes in which `copy`, the status of the destination, differs from the source.
+    /// Changes the attributes in which `copy`, the status of the destination, differs from the source. Returns
+    /// whether the native ACL is kept.
     ///
     /// # Errors
-    /// Fails if an extended attribute cannot be kept. Any other change that the OM refuses causes a warning.
-    pub async fn keep_attributes(&self, copy: om::KeyInfo, mode: Option<u32>) -> Result<()> {
+    /// Fails if an extended attribute cannot be kept, or the mode cannot be narrowed. Any other change that the OM
+    /// refuses causes a warning.
+    pub async fn keep_attributes(&self, copy: om::KeyInfo, mode: Option<u32>) -> Result<bool> {
         self.keep_s3_acl(&copy).await?;
-        self.keep_native_acl().await?;
+        let keeps_native_acl = self.keep_native_acl().await?;
         if kms_key(&self.info).is_some_and(|key| kms_key(&copy) != Some(key)) {
             self.warnings.add(&self.to, "the bucket's default encryption replaces the KMS key");
         }
@@ -137,19 +88,25 @@ impl Move<'_> {
             self.if_allowed("group", changed)?.is_some()
         };
         if let Some(mode) = mode {
-            let acl = posix_acl(&source).filter(|_| self.route.source_modes != Modes::Ignored);
+            let acl = posix_acl(&source).filter(|_| enforces_modes(&self.route.source));
             let (mode, acl) = if keeps_group { (mode, acl) } else { for_other_group(mode, acl.as_deref()) };
             if (mode, &acl) != (copy.mode, &posix_acl(&copy)) {
                 let removed = Vec::from_iter((acl.is_none() && copy.has_acl()).then(|| POSIX_ACL.to_owned()));
                 let extended = acl.into_iter().map(|acl| (POSIX_ACL.to_owned(), acl.into())).collect();
                 let changed = self.set(SetAttributes { mode: Some(mode), extended, removed, ..none() }).await;
-                self.if_allowed("mode and POSIX ACL", changed)?;
+                let is_set = self.if_allowed("mode and POSIX ACL", changed)?.is_some();
+                // An ACL's mask is safe only if it is empty, because the ACLs may name different users.
+                let allowed = if copy.has_acl() || source.has_acl() { mode & !0o070 } else { mode };
+                ensure!(
+                    is_set || !enforces_modes(&self.route.target) || copy.mode & 0o077 & !allowed == 0,
+                    "the destination admits further users, and you may not change its mode"
+                );
             }
         }
         if source.owner != copy.owner {
             self.if_allowed("owner", self.set(SetAttributes { owner: Some(source.owner), ..none() }).await)?;
         }
-        Ok(())
+        Ok(keeps_native_acl)
     }
 
     /// Turns the OM's refusal of a request that keeps `attribute` into a warning.
@@ -165,8 +122,8 @@ impl Move<'_> {
     }
 
     /// Replaces the entries that the destination has inherited with those of the source. Public entries are dropped,
-    /// because the source's bucket may have blocked them.
-    async fn keep_native_acl(&self) -> Result<(), Error> {
+    /// because the source's bucket may have blocked them. Returns whether the user may do so.
+    async fn keep_native_acl(&self) -> Result<bool, Error> {
         let (client, ctx) = (&self.shell.connection.client, self.shell.context());
         let object = |Location { bucket, path }: &Location| {
             let om::BucketAddress { volume, bucket } = bucket.clone();
@@ -187,7 +144,7 @@ impl Move<'_> {
             }
             Ok(())
         };
-        self.if_allowed("native ACL, so the destination's default entries apply", keep.await).map(drop)
+        self.if_allowed("native ACL, so the destination's default entries apply", keep.await).map(|kept| kept.is_some())
     }
 
     /// Keeps the grants to users, if they are in force in both buckets.

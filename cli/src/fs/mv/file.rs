@@ -7,11 +7,14 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ozone_client::KeyReader;
 use ozone_client::copy::{Inherit, inherited_meta};
+use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 
 use super::Move;
+use super::way::enforces_modes;
 
 const CHANGED: &str = "it was changed or opened during the move";
 
@@ -20,12 +23,20 @@ impl Move<'_> {
     pub async fn move_file(&self) -> Result<()> {
         let Self { shell, from, to, info, .. } = self;
         self.check_movable()?;
-        let mode = self.mode()?;
+        let mut mode = self.mode()?;
+        let mut is_foreign = false;
         shell.fs.check_removable(&shell.context(), &from.resolved(), true).await?;
         let copy = match to.info(shell).await {
             Ok(existing) => {
-                let exists = Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists, and is not its copy"));
-                ensure!(self.is_copied_to(&existing).await?, exists);
+                let exists =
+                    Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` exists, and is not a safe copy of it"));
+                is_foreign = existing.owner != shell.connection.user().await?;
+                ensure!(!is_foreign || existing.owner == info.owner, exists);
+                ensure!(self.is_safe(&existing).await? && self.is_copied_to(&existing).await?, exists);
+                // A new copy would have no mode of its own, so this one's must not exceed the source's default.
+                let own = existing.attributes.as_ref().and_then(|attributes| attributes.mode);
+                let own = own.filter(|_| enforces_modes(&self.route.target));
+                mode = mode.or_else(|| own.map(|own| own & FileStatus::from(info.clone()).mode));
                 existing
             }
             // A user who may only write cannot tell whether the name is free, but the commit checks that too.
@@ -38,7 +49,8 @@ impl Move<'_> {
             Err(error) => return Err(error.into()),
         };
         let finish = async {
-            self.keep_attributes(copy, mode).await?;
+            let keeps_native_acl = self.keep_attributes(copy, mode).await?;
+            ensure!(keeps_native_acl || !is_foreign, "you may not set the native ACL of the destination");
             // A change of metadata keeps the generation, so the delete would not notice it.
             let now = from.info(shell).await?;
             let is_same = (&now.meta, &now.attributes, &now.owner) == (&info.meta, &info.attributes, &info.owner);
@@ -78,11 +90,49 @@ impl Move<'_> {
             ..om::CommitKey::default()
         };
         let mut bucket = route.target.clone();
-        if route.source.durability() != Durability::Memory {
-            // Data that is on disks must not be only in memory when its source is deleted.
-            bucket.set_durability(Durability::Disk);
-        }
+        bucket.set_durability(self.durability());
         shell.connection.client.copy_key(&shell.context(), &source, &bucket, request, drop).await
+    }
+
+    /// Returns the durability of the copy. Data that is on disks must not be only in memory when its source is deleted.
+    fn durability(&self) -> Durability {
+        match self.route.source.durability() {
+            Durability::Memory => self.route.target.durability(),
+            _ => Durability::Disk,
+        }
+    }
+
+    /// Returns whether `existing`, which is at the destination, is stored as safely as a new copy would be, and has no
+    /// S3 grants that a new copy would lack.
+    async fn is_safe(&self, existing: &om::KeyInfo) -> Result<bool> {
+        let Self { shell, route, to, info, .. } = self;
+        if existing.is_directory {
+            return Ok(false);
+        }
+        let (bucket, key) = (Some(to.bucket.clone()), to.path.clone());
+        let lookup = om::LookupKey { bucket, key, want_data: true, ..om::LookupKey::default() };
+        let found = shell.connection.client.lookup_key(&shell.context(), lookup).await?;
+        let Some(copy) = found.info.as_ref().filter(|copy| copy.generation == existing.generation) else {
+            return Ok(false);
+        };
+        let is_encrypted = copy.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
+        // Until an upgrade is finalized, the OM does not report the durability of blocks.
+        let durability = match found.shareable() {
+            Durability::Unspecified => route.target.durability(),
+            known => known,
+        };
+        let is_durable = durability != Durability::Memory || self.durability() == Durability::Memory;
+        let is_replicated = copy.replication.parse::<Replication>()? == route.target.replication.parse()?;
+        let grants =
+            |info: &om::KeyInfo| info.meta.as_ref().and_then(|meta| meta.acl.clone()).unwrap_or_default().grants;
+        let kept = grants(info);
+        let is_kept = |grant: &om::S3Grant| {
+            grant.grantee() == om::S3Grantee::User && (grant.user == copy.owner || kept.contains(grant))
+        };
+        Ok((is_encrypted || !route.target.is_encrypted)
+            && (found.blocks.is_empty() || is_durable && is_replicated)
+            && grants(copy).iter().all(is_kept)
+            && !copy.withheld.iter().any(|part| part == "ACL"))
     }
 
     /// Returns whether `existing`, which is at the destination, is a later file with the same metadata and data.
@@ -90,8 +140,7 @@ impl Move<'_> {
     /// Of two equal files, only the earlier one can thus be deleted, whichever moves run at the same time.
     async fn is_copied_to(&self, existing: &om::KeyInfo) -> Result<bool> {
         let Self { shell, from, to, info, .. } = self;
-        if existing.is_directory
-            || existing.lease != 0
+        if existing.lease != 0
             || existing.generation <= info.generation
             || existing.length != info.length
             || !has_same_metadata(existing, info)?

@@ -4,6 +4,7 @@
 mod attributes;
 mod file;
 mod tree;
+mod way;
 
 use std::process::ExitCode;
 
@@ -13,6 +14,7 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_common::Error;
 
+use super::warnings::Warnings;
 use super::{FsShell, globs, split_last, visit};
 
 /// Runs the command.
@@ -87,17 +89,17 @@ impl std::fmt::Display for Location {
 struct Route {
     source: om::BucketInfo,
     target: om::BucketInfo,
-    source_modes: attributes::Modes,
-    target_modes: attributes::Modes,
 }
 
 /// A file or directory that moves to another bucket.
 struct Move<'a> {
     shell: &'a FsShell,
     route: &'a Route,
-    warnings: &'a attributes::Warnings,
+    warnings: &'a Warnings,
     from: Location,
     to: Location,
     /// The status of `from` before the move.
     info: om::KeyInfo,
+    /// See [`way::lost_bits`]. It is 0 below a directory that moves too.
+    lost_bits: u32,
 }

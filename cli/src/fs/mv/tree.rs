@@ -21,12 +21,12 @@ use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use tokio::sync::Semaphore;
 
-use super::attributes::{Modes, Warnings};
 use super::file::has_same_metadata;
-use super::{Location, Move, Route};
+use super::{Location, Move, Route, way};
 use crate::fs::FsShell;
 use crate::fs::list::for_each_entry;
 use crate::fs::visit::Failures;
+use crate::fs::warnings::Warnings;
 use crate::render;
 
 /// LIMIT: the number of files that move at once, and of the running steps of each tree.
@@ -124,13 +124,9 @@ impl Mover<'_> {
             shell.fs.rename(&shell.context(), &source, &ResolvedPath::In(from.bucket, to.path), false, 0).await?;
             return Ok(());
         }
-        let route = Route {
-            source_modes: Modes::of(shell, &from.bucket, &source_bucket).await?,
-            target_modes: Modes::of(shell, &to.bucket, &target_bucket).await?,
-            source: source_bucket,
-            target: target_bucket,
-        };
-        let entry = Move { shell, route: &route, warnings: &self.warnings, from, to, info };
+        let route = Route { source: source_bucket, target: target_bucket };
+        let lost_bits = way::lost_bits(shell, &route, (&from, &to), &info).await?;
+        let entry = Move { shell, route: &route, warnings: &self.warnings, from, to, info, lost_bits };
         if entry.info.is_directory { Box::pin(self.move_tree(entry)).await } else { self.move_file(&entry).await }
     }
 
@@ -203,7 +199,7 @@ impl Mover<'_> {
 
     async fn enter<'a>(&self, parent: &Rc<Directory<'a>>, name: &[u8]) -> Result<Vec<Step<'a>>> {
         let (from, to) = (parent.entry.from.join(name), parent.entry.to.join(name));
-        let entry = Move { info: from.info(self.shell).await?, from, to, ..parent.entry };
+        let entry = Move { info: from.info(self.shell).await?, from, to, lost_bits: 0, ..parent.entry };
         match entry.info.is_directory {
             true => Ok(vec![entry.start_directory(Some(parent.clone()), false).await?]),
             false => self.move_file(&entry).await.map(|()| Vec::new()),
@@ -221,9 +217,9 @@ impl Mover<'_> {
         if directory.has_failure.get() {
             return Ok(false);
         }
-        // A delete without a generation would also remove a file that has taken the directory's place.
         ensure!(from.info(shell).await?.inode == entry.info.inode, "it was replaced during the move");
-        if let Err(error) = from.delete(shell, 0).await {
+        // The final slash spares a file that takes the directory's place now.
+        if let Err(error) = from.join(b"").delete(shell, 0).await {
             if error.code == ErrorCode::DirectoryNotEmpty {
                 let report = async |added: FileStatus| {
                     let reason = anyhow::anyhow!("it was created during the move; run the command again");

@@ -21,6 +21,8 @@ use crate::copy::{Inherit, Source, inherited_meta};
 /// Timeout of each step of a long-running operation.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
+const NOT_DISTINCT: &str = "concat: the sources must differ from each other and from the target";
+
 impl FileSystem {
     /// Looks up a file as the source of a copy. Its present data stays readable until the result is dropped.
     ///
@@ -32,10 +34,11 @@ impl FileSystem {
         Source::new(&self.client, &om::LookupKey { bucket: Some(bucket), key, ..om::LookupKey::default() }, found)
     }
 
-    /// Atomically creates a file with the data, headers, user metadata and tags of `source`.
+    /// Atomically creates a file with the data, headers, user metadata and tags of `source`. Returns `false` if it
+    /// left out the tags, because the caller may not read them or may not set them.
     ///
     /// # Errors
-    /// Those of [`FileSystem::begin`], [`FileSystem::finish`] and [`inherited_meta`].
+    /// Those of [`FileSystem::begin`] and [`FileSystem::finish`].
     ///
     /// # Examples
     /// ```no_run
@@ -52,11 +55,23 @@ impl FileSystem {
         source: &Source,
         to: &ResolvedPath,
         creation: Creation,
-    ) -> Result<(), Error> {
-        let meta = Some(inherited_meta(source.info(), Inherit::ALL)?);
+    ) -> Result<bool, Error> {
         let bucket = self.bucket_for_create(ctx, to, creation.only_last).await?;
-        let request = om::CommitKey { meta, bucket_id: bucket.id, ..self.new_file_commit(to, creation)? };
-        self.client.copy_key(ctx, source, &bucket, request, drop).await.map(drop).map_err(map_create_error)
+        let request = om::CommitKey { bucket_id: bucket.id, ..self.new_file_commit(to, creation)? };
+        let copy = async |ctx: &CallContext, tags| {
+            let meta = Some(inherited_meta(source.info(), Inherit { metadata: true, tags })?);
+            let request = om::CommitKey { meta, ..request.clone() };
+            self.client.copy_key(ctx, source, &bucket, request, drop).await.map(|_| tags).map_err(map_create_error)
+        };
+        let om::KeyInfo { meta, withheld, .. } = source.info();
+        let has_tags =
+            meta.as_ref().is_some_and(|meta| !meta.tags.is_empty()) || withheld.iter().any(|part| part == "tags");
+        match copy(ctx, true).await {
+            Err(error) if has_tags && error.code == ErrorCode::PermissionDenied => {
+                copy(&ctx.renewed(STEP_TIMEOUT), false).await
+            }
+            copied => copied,
+        }
     }
 
     /// Truncates a file to `length` bytes. Readers see either the old file or the new one.
@@ -112,7 +127,7 @@ impl FileSystem {
             return Err(Error::invalid("concat: no source files"));
         }
         if !are_distinct(target, sources) {
-            return Err(Error::invalid("concat: the sources must differ from each other and from the target"));
+            return Err(Error::invalid(NOT_DISTINCT));
         }
         if sources.iter().any(is_in_snapshot) {
             return Err(Error::invalid("concat: a source is in a snapshot and cannot be deleted"));
@@ -133,6 +148,11 @@ impl FileSystem {
         let id = concat_id(&self.bucket_and_path(&sources[0], "file data")?.0, statuses[0].generation);
         if Box::pin(self.join_in_om(ctx, target, sources, &statuses, id)).await? {
             return Ok(());
+        }
+        // Links give a file several paths.
+        let mut files = HashSet::from([self.status(ctx, target).await?.content]);
+        if !statuses.iter().all(|status| files.insert(status.content)) {
+            return Err(Error::invalid(NOT_DISTINCT));
         }
         let mut writer = self.append(ctx, target).await?;
         // One commit appends all data, and it can share the blocks of only one source.
