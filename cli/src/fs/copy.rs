@@ -10,6 +10,7 @@ use ozone_client::fs::status::FileStatus;
 use ozone_client::fs::{Creation, Inode};
 use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::name::POSIX_ACL;
+use ozone_common::{Error, ErrorCode};
 
 use super::list::for_each_entry;
 use super::threads::{Queue, Tuning};
@@ -17,6 +18,7 @@ use super::transfer::{self, GetArgs, PutArgs, create_options};
 use super::warnings::Warnings;
 use super::{FsShell, address, globs, is_bucket_root, split_last, visit};
 use crate::exit::Usage;
+use crate::sh::put::lost_encryption;
 
 // The arguments of `cp`.
 #[derive(Args, Debug)]
@@ -60,7 +62,7 @@ impl CopyArgs {
             .sources(&from, async |path| {
                 let location = shell.resolve(path)?;
                 let target = shell.resolve_destination(to, location.name(), from.len() > 1).await?;
-                if is_within(&target, &location) {
+                if is_within(&target, &location) || is_within_link(shell, &target, &location).await? {
                     bail!("cannot copy `{path}` into itself");
                 }
                 let copied = self.copy(shell, &warnings, &location, &target).await.with_context(|| format!("`{path}`"));
@@ -93,9 +95,16 @@ impl CopyArgs {
             let source = shell.fs.copy_source(&shell.context(), from).await?;
             let source = if self.no_share { source.without_sharing() } else { source };
             let has_all_tags = Box::pin(shell.fs.copy_file(&shell.context(), &source, to, options)).await?;
-            if !has_all_tags && let ResolvedPath::In(bucket, path) = to {
+            if let ResolvedPath::In(bucket, path) = to {
                 let path = format!("/{}/{}/{}", bucket.volume, bucket.bucket, String::from_utf8_lossy(path));
-                warnings.add(&path, "the tags are left out; they need s3:GetObjectTagging and s3:PutObjectTagging");
+                if !has_all_tags {
+                    warnings.add(&path, "the tags are left out; they need s3:GetObjectTagging and s3:PutObjectTagging");
+                }
+                if let Some(old) = source.info().meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
+                    let bucket = shell.fs.bucket(&shell.context(), bucket).await?;
+                    let new = shell.connection.client.new_encryption(&shell.context(), &bucket).await?;
+                    lost_encryption(old, new.as_ref()).into_iter().for_each(|loss| warnings.add(&path, loss));
+                }
             }
         }
         let Some(letters) = &self.preserve else { return Ok(()) };
@@ -120,6 +129,21 @@ fn preserved(status: &FileStatus, letters: &str) -> SetAttributes {
         mode: letters.contains(['p', 'a']).then_some(status.mode & !withheld),
         extended: status.attributes().filter(|_| letters.contains('x')).chain(acl).cloned().collect(),
         ..SetAttributes::default()
+    }
+}
+
+/// Like [`is_within`], for two names of one bucket.
+async fn is_within_link(shell: &FsShell, location: &ResolvedPath, ancestor: &ResolvedPath) -> Result<bool> {
+    let (ResolvedPath::In(bucket, path), ResolvedPath::In(other, _)) = (location, ancestor) else { return Ok(false) };
+    if !is_within(&ResolvedPath::In(other.clone(), path.clone()), ancestor) {
+        return Ok(false);
+    }
+    let ctx = shell.context();
+    match futures::try_join!(shell.fs.bucket(&ctx, bucket), shell.fs.bucket(&ctx, other)) {
+        Ok((first, second)) => Ok(first.id == second.id),
+        // The copy creates a missing bucket, or reports it.
+        Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 

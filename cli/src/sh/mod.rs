@@ -16,7 +16,7 @@ mod key;
 mod key_list;
 pub mod list;
 mod prefix;
-mod put;
+pub mod put;
 pub mod quota;
 pub mod replication;
 pub mod restore;

@@ -5,10 +5,12 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use bytes::Bytes;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_client::upload::Uploads;
 use ozone_client::write::with_replication;
 use ozone_common::name::KeyName;
+use ozone_common::telemetry::print_stderr;
 
 use super::file::write_hashed;
 use super::replication::ReplicationArgs;
@@ -122,11 +124,38 @@ pub async fn put_file(connection: &Connection, path: &Path, to: Destination) -> 
 pub async fn copy(connection: &Connection, from: &ozone_client::copy::Source, to: Destination) -> Result<StoredKey> {
     let length = from.info().length;
     let label = format!("cp {to}");
-    let (bucket, request) = to.prepare(connection, length).await?;
+    let name = to.to_string();
+    let (bucket, mut request) = to.prepare(connection, length).await?;
+    if let Some(old) = from.info().meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
+        let (client, ctx) = (&connection.client, connection.context());
+        let is_itself = from.info().key == request.key
+            && client.info_bucket(&ctx, om::InfoBucket { address: Some(from.bucket().clone()) }).await?.id == bucket.id;
+        let new = if is_itself {
+            let like = om::Encryption { wrapped: Bytes::new(), ..old.clone() };
+            let keys =
+                om::IssueSegmentKeys { bucket: request.bucket.clone(), encryption: Some(like), ..Default::default() };
+            client.issue_segment_keys(&ctx, keys).await.context("cannot keep the key's encryption")?.encryption
+        } else {
+            client.new_encryption(&ctx, &bucket).await?
+        };
+        if let Some(loss) = lost_encryption(old, new.as_ref()) {
+            print_stderr(format_args!("warning: `{name}`: {loss}"));
+        }
+        request.meta.get_or_insert_default().encryption = new;
+    }
     let progress = Progress::bytes(label, Some(length));
     let ctx = connection.context();
     let committed = connection.client.copy_key(&ctx, from, &bucket, request, |done| progress.add(done)).await?;
     Ok(StoredKey { length, generation: committed.generation })
+}
+
+/// Describes the protection that a copy lacks, if it has the encryption `new` and its source has `old`.
+pub fn lost_encryption(old: &om::Encryption, new: Option<&om::Encryption>) -> Option<String> {
+    match new {
+        None => Some("the copy is not encrypted, because its bucket has no default encryption".to_owned()),
+        Some(new) if old.key.is_empty() || new.key == old.key => None,
+        Some(_) => Some(format!("the copy has its bucket's default encryption instead of the KMS key `{}`", old.key)),
+    }
 }
 
 /// Refuses to store `length` bytes under a key that ends in `/`, which names a directory. An empty key is its marker.

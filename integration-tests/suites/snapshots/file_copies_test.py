@@ -371,3 +371,35 @@ def test_moves_with_links_versions_locks_and_snapshots(site, alice):
     assert (keys(alice, "history"), keys(alice, "locked")) == (["file"], ["e/empty/", "held"])
     assert read(alice, "history", "file") == DATA
     site.check_consistency()
+
+
+def test_a_copy_keeps_its_encryption_or_names_the_loss(site, alice):
+    alice.run("sh", "bucket", "create", "/s3v/secrets", TREE)
+    alice.s3.put_object(Bucket="secrets", Key="k", Body=DATA, ServerSideEncryption="AES256")
+    key = "/s3v/secrets/k"
+    before = written(site)
+    assert alice.attempt("sh", "key", "cp", "--no-share", key, key).stderr == ""
+    assert written(site) - before > len(DATA)
+    assert alice.s3.head_object(Bucket="secrets", Key="k")["ServerSideEncryption"] == "AES256"
+    assert read(alice, "secrets", "k") == DATA
+    for index, command in enumerate([("sh", "key", "cp"), ("fs", "-cp")]):
+        result = alice.attempt(*command, key, f"{key}{index}")
+        assert result.returncode == 0 and "the copy is not encrypted" in result.stderr, result
+
+
+def test_a_link_does_not_hide_that_source_and_destination_are_one(site, alice):
+    alice.run("sh", "bucket", "create", "/s3v/twice", TREE)
+    alice.run("sh", "bucket", "link", "/s3v/twice", "/s3v/twice-link")
+    alice.s3.put_object(Bucket="twice", Key="d/f", Body=b"once")
+    assert "into itself" in alice.attempt("fs", "-cp", "/s3v/twice/d", "/s3v/twice-link/d/copy").stderr
+    assert "must differ" in alice.attempt("fs", "-concat", "/s3v/twice/d/f", "/s3v/twice-link/d/f").stderr
+    assert (keys(alice, "twice"), read(alice, "twice", "d/f")) == (["d/f"], b"once")
+
+
+def test_expiration_counts_from_the_arrival_of_a_backdated_file(site, alice):
+    alice.run("sh", "bucket", "create", "/s3v/dated", TREE)
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 30}}
+    alice.s3.put_bucket_lifecycle_configuration(Bucket="dated", LifecycleConfiguration={"Rules": [rule]})
+    expiration = alice.s3.put_object(Bucket="dated", Key="f", Body=b"x")["Expiration"]
+    alice.run("fs", "-touch", "-m", "-t", "20200101:000000", "/s3v/dated/f")
+    assert alice.s3.head_object(Bucket="dated", Key="f")["Expiration"] == expiration

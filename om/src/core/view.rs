@@ -22,6 +22,9 @@ pub(crate) enum Passage {
 /// Decides the passage into a directory from its path and row.
 pub(crate) type DirectoryFilter<'a> = &'a (dyn Fn(&[u8], &KeyRow) -> Passage + Sync);
 
+/// Decides from a file's path and row whether the caller of a listing may read it.
+pub(crate) type ReaderFilter<'a> = &'a (dyn Fn(&[u8], &KeyRow) -> bool + Sync);
+
 /// A view of the OM's rows with an optional cache of directories and snapshot gaps.
 ///
 /// Functions that resolve paths or scan snapshots take this type. Functions that only read rows take `&dyn Read`,
@@ -30,6 +33,7 @@ pub struct NamespaceView<'a> {
     rows: &'a dyn Read,
     cache: Option<&'a DirectoryCache>,
     filter: Option<DirectoryFilter<'a>>,
+    reader: Option<ReaderFilter<'a>>,
     /// The limits of the work that a command or read does in this view.
     pub(crate) limits: &'static Limits,
 }
@@ -40,12 +44,12 @@ impl<'a> NamespaceView<'a> {
     /// A cache must serve either committed rows or the rows of one leader, never both, because a new leader reuses
     /// the sequence numbers of uncommitted commands.
     pub fn cached(rows: &'a dyn Read, cache: &'a DirectoryCache) -> Self {
-        Self { rows, cache: Some(cache), filter: None, limits: Limits::DEFAULT }
+        Self { rows, cache: Some(cache), filter: None, reader: None, limits: Limits::DEFAULT }
     }
 
     /// Creates a view that reads everything from `rows`.
     pub fn uncached(rows: &'a dyn Read) -> Self {
-        Self { rows, cache: None, filter: None, limits: Limits::DEFAULT }
+        Self { rows, cache: None, filter: None, reader: None, limits: Limits::DEFAULT }
     }
 
     /// Replaces the default limits with those of the OM's settings.
@@ -56,7 +60,21 @@ impl<'a> NamespaceView<'a> {
 
     /// Returns a view of the same rows in which `filter` decides which directories a walk enters.
     pub(crate) fn filtered<'f>(&'f self, filter: DirectoryFilter<'f>) -> NamespaceView<'f> {
-        NamespaceView { rows: self.rows, cache: self.cache, filter: Some(filter), limits: self.limits }
+        NamespaceView { filter: Some(filter), ..*self }
+    }
+
+    /// Makes listings omit the digests of the files that `reader` refuses.
+    #[must_use]
+    pub(crate) fn for_reader(self, reader: ReaderFilter<'a>) -> Self {
+        Self { reader: Some(reader), ..self }
+    }
+
+    /// Removes the MD5 from the row of a listed file that the caller may not read, because it reveals a short file. The
+    /// checksum is shown only beside an MD5.
+    pub(super) fn redact(&self, path: impl FnOnce() -> Bytes, row: &mut KeyRow) {
+        if !row.content.etag_md5.is_empty() && self.reader.is_some_and(|may_read| !may_read(&path(), row)) {
+            (row.content.etag_md5, row.content.etag_parts) = (Bytes::new(), 0);
+        }
     }
 
     /// Returns what a walk does with the contents of the directory at `path`.

@@ -13,6 +13,7 @@
 mod access;
 mod authors;
 mod bindings;
+pub(crate) mod concat;
 mod expiry;
 mod inodes;
 pub mod report;

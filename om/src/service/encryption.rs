@@ -140,6 +140,24 @@ impl<L: Log> EncryptionService<L> {
         self.generate_for(&context.identity.user, &default).await
     }
 
+    /// Generates the data key of a new object that has the kind, the KMS key and the context of `wanted`.
+    async fn generate_like(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        wanted: om::Encryption,
+    ) -> Result<(DataKey, om::Encryption), Error> {
+        let algorithm = match wanted.kind {
+            SSE_S3 => "AES256",
+            SSE_KMS => "aws:kms",
+            _ => return Err(Error::invalid("the OM generates data keys only for SSE-S3 and SSE-KMS")),
+        };
+        let (algorithm, bucket_key) = (algorithm.to_owned(), Some(wanted.bucket_key));
+        let default = om::DefaultEncryption { algorithm, key: wanted.key, bucket_key, ..Default::default() };
+        let (key, encryption) = self.generate_data_key(context, address, default.encode_to_vec().into()).await?;
+        Ok((key, om::Encryption { context: wanted.context, ..encryption }))
+    }
+
     /// Generates a data key for a user whose policies allow it.
     async fn generate_for(
         &self,
@@ -241,6 +259,9 @@ impl<L: Log> EncryptionService<L> {
                     Some(default) => Some(self.generate_data_key(context, target, default).await?),
                     None => None,
                 }
+            }
+            (0, Some(wanted), None) if wanted.wrapped.is_empty() => {
+                Some(Box::pin(self.generate_like(context, target, wanted)).await?)
             }
             (0, Some(encryption), None) => {
                 convert::check_encryption(&encryption)?;

@@ -234,8 +234,19 @@ impl<L: Log> KeyService<L> {
     pub(super) async fn stat_keys(&self, context: &Context<'_>, request: om::StatKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
-        let stats =
-            self.access.read_blocking_checked(context, move |view, _| read::stat_keys(view, &address, &keys)).await?;
+        let read = self.access.read_blocking_checked(context, move |view, allowed| {
+            let mut stats = read::stat_keys(view, &address, &keys)?;
+            if let Some(permissions) = &allowed.permissions {
+                let found = keys.iter().zip(&mut stats.keys).filter_map(|(key, stat)| Some((key, stat.info.as_mut()?)));
+                for (key, info) in
+                    found.filter(|(_, info)| info.attributes.as_ref().is_some_and(|it| it.mode.is_some()))
+                {
+                    permissions.redact(view, key.as_bytes(), info)?;
+                }
+            }
+            Ok(stats)
+        });
+        let stats = read.await?;
         Ok(reply(Op::KeyStats(stats)))
     }
 

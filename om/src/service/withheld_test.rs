@@ -149,3 +149,31 @@ async fn fields_that_policies_do_not_allow_are_withheld_and_named() {
         }
     }
 }
+
+#[tokio::test]
+async fn listings_show_digests_only_to_those_whom_a_mode_lets_read() {
+    let this = Lake::new(true).await;
+    this.enforce_modes(Some(0o755)).await;
+    let checksum = Some(om::Checksum::from_crc32c(7));
+    let meta = om::ObjectMeta { etag_md5: vec![1; 16].into(), checksum, ..Default::default() };
+    this.run("alice", put_with("pin", meta)).await.unwrap();
+    for (mode, user, is_shown) in [(0o644, "bob", true), (0o600, "bob", false), (0o600, "alice", true)] {
+        let chmod = om::SetAttributes { bucket: lake(), path: bytes("pin"), mode: Some(mode), ..Default::default() };
+        this.run("alice", Op::SetAttributes(chmod)).await.unwrap();
+        for op in [
+            Op::ListKeys(om::ListKeys { bucket: lake(), brief: true, ..Default::default() }),
+            Op::ListKeys(om::ListKeys { bucket: lake(), ..Default::default() }),
+            Op::ListStatus(om::ListStatus { bucket: lake(), ..Default::default() }),
+            Op::StatKeys(om::StatKeys { bucket: lake(), keys: vec![bytes("pin")] }),
+        ] {
+            let keys = match this.run(user, op.clone()).await.unwrap() {
+                Reply::Keys(page) => page.keys,
+                Reply::KeyStats(stats) => stats.keys.into_iter().filter_map(|stat| stat.info).collect(),
+                other => panic!("{other:?}"),
+            };
+            let meta = keys.into_iter().find(|info| info.key == "pin").unwrap().meta.unwrap();
+            let has_crc = meta.checksum.is_some_and(|sum| !sum.value.is_empty());
+            assert_eq!((!meta.etag_md5.is_empty(), has_crc), (is_shown, is_shown), "{mode:o}, {user}: {op:?}");
+        }
+    }
+}

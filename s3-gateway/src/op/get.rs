@@ -254,7 +254,8 @@ impl<B: Backend> ObjectService<B> {
             let info = found.info.as_ref();
             let tags = info.and_then(|info| info.meta.as_ref()).map(|meta| &meta.tags);
             if let (Some(info), Some(tags)) = (info, tags) {
-                put_expiration(&mut response.headers, &bucket, &info.key, info.length, tags, info.modified_ms);
+                let start_ms = info.modified_ms.max(info.age_start_ms);
+                put_expiration(&mut response.headers, &bucket, &info.key, info.length, tags, start_ms);
             }
         }
         Ok(())

@@ -270,12 +270,12 @@ pub(super) fn put_expiration(
     key: &[u8],
     length: u64,
     tags: &HashMap<String, String>,
-    modified_ms: u64,
+    age_start_ms: u64,
 ) {
     let Some(lifecycle) = &bucket.settings.lifecycle else { return };
     let tag = |name: &str| tags.get(name).map(String::as_str);
     let covering = lifecycle.rules.iter().filter(|rule| rule.covers(key, length, tag));
-    let expiring = covering.filter_map(|rule| Some((rule.expiry_ms(modified_ms)?, &rule.id)));
+    let expiring = covering.filter_map(|rule| Some((rule.expiry_ms(age_start_ms)?, &rule.id)));
     let Some((ms, id)) = expiring.min_by_key(|(ms, _)| *ms) else { return };
     if let Ok(value) =
         HeaderValue::try_from(format!("expiry-date=\"{}\", rule-id=\"{}\"", http_date(ms), encode_rule_id(id)))

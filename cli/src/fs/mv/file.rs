@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ozone_client::KeyReader;
-use ozone_client::copy::{Inherit, inherited_meta};
+use ozone_client::copy::{HEADERS_NOT_INHERITED, Inherit, inherited_meta};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::common::v1::Durability;
 use ozone_client::proto::om::v1 as om;
@@ -80,10 +80,17 @@ impl Move<'_> {
         if source.info().generation != info.generation {
             return Err(Error::new(ErrorCode::KeyChanged, CHANGED));
         }
+        let mut meta = inherited_meta(source.info(), Inherit::ALL)?;
+        // Unlike a copy, a moved object keeps its website redirect.
+        meta.headers = source.info().meta.as_ref().map(|own| own.headers.clone()).unwrap_or_default();
+        let [storage_class, _redirect] = HEADERS_NOT_INHERITED;
+        if meta.headers.remove(storage_class).is_some() {
+            self.warnings.add(to, "the bucket's replication replaces the storage class");
+        }
         let request = om::CommitKey {
             bucket: Some(to.bucket.clone()),
             key: to.path.clone(),
-            meta: Some(inherited_meta(source.info(), Inherit::ALL)?),
+            meta: Some(meta),
             conditions: Some(om::Conditions { if_absent: true, ..om::Conditions::default() }),
             attributes: self.initial_attributes(mode),
             bucket_id: route.target.id,

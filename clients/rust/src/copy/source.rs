@@ -72,6 +72,11 @@ impl Source {
         &self.version.info
     }
 
+    /// Returns the address under which the object's bucket was looked up.
+    pub fn bucket(&self) -> &om::BucketAddress {
+        &self.version.bucket
+    }
+
     /// Makes copies write all bytes again, so that they have their own blocks and, if encrypted, new ciphertext.
     pub fn without_sharing(self) -> Self {
         Self { may_share: false, ..self }

@@ -285,6 +285,12 @@ fn check_as<'a>(
         share::loan(view, caller, (&reached.address, &reached.bucket), required, |_| true)?.unwrap_or_default();
     *shared_path = path;
     let erasable = share::erasable(view, caller, (&reached.address, &reached.bucket), required)?;
+    let listed_shares = match required.posix.as_ref().map(|(_, operations)| &operations[..]) {
+        Some([Operation::List | Operation::ListPrefix]) => {
+            share::Shares::of(view, &reached.address, &reached.bucket)?.held_by(caller).cloned().collect()
+        }
+        _ => Vec::new(),
+    };
     let bucket = reached.bucket;
     let by_grant = std::mem::replace(rule, Rule::Mode);
     let permissions = Permissions {
@@ -296,6 +302,7 @@ fn check_as<'a>(
         has_grant,
         lent,
         erasable,
+        listed_shares,
         is_private,
         is_outsider,
         is_owner_enforced,

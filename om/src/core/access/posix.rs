@@ -94,6 +94,8 @@ pub(crate) struct Permissions<'a> {
     pub(super) lent: u32,
     /// See [`super::share::erasable`].
     pub(super) erasable: Vec<Share>,
+    /// For a listing, the caller's shares.
+    pub(super) listed_shares: Vec<Share>,
     /// Whether default modes give only execute permission to users other than the owner.
     pub(super) is_private: bool,
     /// Whether the entries without a mode belong to the bucket's owner, whoever wrote them.
@@ -195,7 +197,12 @@ impl Permissions<'_> {
             Passage::Open => Passage::Closed,
             other => other,
         };
-        list(&view.filtered(&filter))
+        // Without a mode, S3's rule applies: whoever may list an object sees its ETag.
+        let may_read = |path: &[u8], row: &KeyRow| {
+            let is_shared = || self.listed_shares.iter().any(|share| share.read && share.covers(path));
+            !row.has_mode() || at(path).allows(row, READ, path) || is_shared()
+        };
+        list(&view.filtered(&filter).for_reader(&may_read))
     }
 
     /// Returns whether a listing includes a multipart upload that `initiator` has started, and that it shows as `key`.

@@ -205,6 +205,9 @@ pub(crate) fn list_selected(
     let mut keys = Vec::new();
     let truncated = visit_page(view, address, path, selection, &mut |child| {
         let Child { bucket, name, row, modified_ms, child_count, inherited, is_snapshottable } = child;
+        let parent = path.map_or(&[][..], KeyName::as_bytes);
+        let separator = if parent.is_empty() || parent.ends_with(b"/") || name.is_empty() { &b""[..] } else { b"/" };
+        view.redact(|| [parent, separator, &name].concat().into(), row);
         let info = om::KeyInfo {
             is_directory: row.is_directory(),
             modified_ms,

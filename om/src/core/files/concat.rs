@@ -74,9 +74,12 @@ pub(crate) fn encrypted_files(
 pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&concat.address)?;
     let refusal = Op::ConcatResult(om::ConcatResult::default());
-    let movable = find_movable(tx.view, &bucket, concat)?.filter(|_| migrate::shares_copies(tx.stamp.layout));
-    let Some((target, sources)) = movable else { return Ok(refusal) };
+    let Some((target, sources)) = find_movable(tx.view, &bucket, concat)? else { return Ok(refusal) };
     let id = BucketId(bucket.id);
+    let shares = migrate::shares_copies(tx.stamp.layout);
+    if !shares && !migrate::concat::can_move(tx, id, &sources)? {
+        return Ok(refusal);
+    }
     // The sources have the generations for which the keys were made, and so the same ciphertext.
     let segments = match (target.row.encryption(), &concat.keys) {
         (None, _) => Vec::new(),
@@ -104,9 +107,15 @@ pub(crate) fn run(tx: &mut Tx<'_>, concat: &ConcatFiles) -> Result<Op, CoreError
         return Ok(Op::ConcatResult(om::ConcatResult { is_done: false, inline_files }));
     }
 
-    tx.add_copies(&mut slices, target.row.replication())?;
+    if shares {
+        tx.add_copies(&mut slices, target.row.replication())?;
+    }
     for source in &sources {
-        tx.remove_entry(id, source)?;
+        if shares {
+            tx.remove_entry(id, source)?
+        } else {
+            migrate::concat::remove_moved(tx, id, source)?
+        }
         tx.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)?;
     }
     let added = target.row.encryption().and_then(|_| checksum::of_files(sources.iter().map(|source| &source.row)));

@@ -195,7 +195,7 @@ pub(crate) fn keys(
     let mut page = om::KeyList::default();
     loop {
         let is_full = page.keys.len() + page.common_prefixes.len() == limit;
-        let (name, row) = match walk.next() {
+        let (name, mut row) = match walk.next() {
             Ok(Some(entry)) => entry,
             Ok(None) => break,
             // A closed directory fails only the page that would have its entries.
@@ -228,6 +228,7 @@ pub(crate) fn keys(
         match common {
             None => {
                 page.last = to_requested_path(name);
+                view.redact(|| page.last.clone(), &mut row);
                 if page.keys.len() == RESERVE_THRESHOLD {
                     page.keys.reserve_exact(limit - RESERVE_THRESHOLD);
                 }

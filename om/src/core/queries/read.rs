@@ -377,6 +377,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         last_lease: if full { row.identity.last_lease } else { 0 },
         content: row.identity.generation,
         restored_from: row.content.restored_from,
+        age_start_ms: Some(row.age_start_ms()).filter(|start| *start > row.metadata.modified_ms).unwrap_or(0),
         inode: if row.identity.generation == 0 { inode::of_root(BucketId(bucket.id)) } else { row.inode() },
     }
 }

@@ -449,11 +449,15 @@ impl Test {
         let reply = self.run(Command::ConcatFiles(concat));
         let Op::ConcatResult(om::ConcatResult { is_done, .. }) = reply else { panic!("{reply:?}") };
         let fits = |file: &Object| file.format == object.format || file.extents.is_empty();
-        let is_possible = migrate::shares_copies(self.fixture.layout);
-        assert_eq!(is_done, is_possible && files.iter().all(fits), "concat of {object:?} and {files:?}");
+        let (is_possible, shares) = (files.iter().all(fits), migrate::shares_copies(self.fixture.layout));
+        // Before the upgrade, encryption or a snapshot prevents it too.
+        assert!(is_done == is_possible || !is_done && !shares, "concat of {object:?} and {files:?}");
+        self.cover("concat before the upgrade", is_done && !shares);
         is_done.then_some(())?;
         let moved = files.iter().flat_map(|file| &file.extents);
-        object.extents.extend(moved.map(|extent| Extent { charge: self.number(), ..*extent }));
+        object
+            .extents
+            .extend(moved.map(|extent| if shares { Extent { charge: self.number(), ..*extent } } else { *extent }));
         keys.iter().for_each(|key| self.buckets[bucket].set(key, String::new(), None));
         self.cover("concat of encrypted files", object.format.is_encrypted);
         self.buckets[bucket].set(&target, String::new(), Some(object));
