@@ -270,6 +270,23 @@ mod tests {
     }
 
     #[test]
+    fn blocks_move_without_a_count_before_the_upgrade() {
+        for is_in_snapshot in [false, true] {
+            let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
+            test.fixture.layout = crate::tables::LAYOUT_FLOOR;
+            test.put("target");
+            upload(&mut test, "source", false);
+            let moved = blocks(&test, "source");
+            if is_in_snapshot {
+                test.snapshot("s");
+            }
+            assert_eq!(concat(&mut test, "target", &["source"]), !is_in_snapshot);
+            assert_eq!(blocks(&test, if is_in_snapshot { "source" } else { "target" }), moved);
+            assert_eq!((test.count(copied::TABLE), test.count(deleted::TABLE)), (0, 0));
+        }
+    }
+
+    #[test]
     fn a_snapshot_keeps_the_blocks_of_a_source() {
         let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
         upload(&mut test, "source", false);

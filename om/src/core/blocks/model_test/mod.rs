@@ -24,7 +24,7 @@ use crate::tables::{LAYOUT, LAYOUT_FLOOR};
 const BUCKETS: usize = 3;
 const STEPS: usize = 120;
 /// The number of names that are passed to [`Test::cover`].
-const CASES: usize = 41;
+const CASES: usize = 40;
 /// The directory that can have snapshots, and so is never moved or deleted.
 const SNAPSHOTTABLE: &str = "s/";
 /// The directories that are.

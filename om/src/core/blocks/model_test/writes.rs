@@ -452,7 +452,6 @@ impl Test {
         let (is_possible, shares) = (files.iter().all(fits), migrate::shares_copies(self.fixture.layout));
         // Before the upgrade, encryption or a snapshot prevents it too.
         assert!(is_done == is_possible || !is_done && !shares, "concat of {object:?} and {files:?}");
-        self.cover("concat before the upgrade", is_done && !shares);
         is_done.then_some(())?;
         let moved = files.iter().flat_map(|file| &file.extents);
         object
