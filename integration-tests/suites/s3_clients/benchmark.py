@@ -165,20 +165,20 @@ def test_rename(large_file: Path, client: Any, put: list[str], move: str, start:
 
 
 def test_delete() -> None:
-    def rate(store: Store, request: str) -> float:
-        options = [f"-m{request}", f"-n{(count := max(round(20_000 * SCALE), 100))}", f"-k{count}", "-t16", "-s4KiB"]
-        command = [program(), "freon", "s3kg", f"--bucket={BUCKET}", "-pdeleted", "--json", "--errors-max=1", *options]
-        os.sync()
+    count, rounds = max(round(4000 * SCALE), 100), range(11)
+
+    def rate(store: Store, request: str, number: int) -> float:
+        options = [f"-m{request}", f"-n{count}", f"-k{count}", f"-pround{number}", "-t16", "-s4KiB"]
+        command = [program(), "freon", "s3kg", f"--bucket={BUCKET}", "--json", "--errors-max=1", *options]
         report = json.loads(run(command, store.variables))
         assert not report["errors"], report
         return float(count / report["seconds"])
 
-    servers = {"O3": None, "baseline": Path(os.environ["OZONE_BASELINE_PROGRAM"]).resolve()}
-    rates: dict[str, list[float]] = {name: [] for name in servers}
-    for _ in range(RUNS):
-        for name, server in servers.items():
-            with o3(server) as store:
-                rate(store, "put")
-                rates[name].append(rate(store, "delete"))
-    own, baseline = (median(rates[name]) for name in servers)
-    print(f"\nRESULT DELETE: O3 {own:.0f}/s, baseline {baseline:.0f}/s; O3 / baseline = {own / baseline:.2f}")
+    # A machine's speed drifts, so the two servers take turns in short rounds.
+    with o3() as own, o3(Path(os.environ["OZONE_BASELINE_PROGRAM"]).resolve()) as baseline:
+        for number in rounds:
+            rate(own, "put", number)
+            rate(baseline, "put", number)
+        os.sync()
+        ratio = median(rate(own, "delete", number) / rate(baseline, "delete", number) for number in rounds)
+    print(f"\nRESULT DELETE: O3 / baseline = {ratio:.2f}")

@@ -341,11 +341,11 @@ async fn run_operation<B: Backend>(
         Box::pin(gateway.access.authorize_other_site(&mut request)).await?;
     }
     match request.op {
-        Op::GetObject => gateway.objects.get_object(request).await,
-        Op::HeadObject => gateway.objects.head_object(request).await,
-        Op::PutObject => gateway.objects.put_object(request, Origin::Put).await,
+        Op::GetObject => boxed(|| gateway.objects.get_object(request)).await,
+        Op::HeadObject => boxed(|| gateway.objects.head_object(request)).await,
+        Op::PutObject => boxed(|| gateway.objects.put_object(request, Origin::Put)).await,
         Op::PostObject => boxed(|| gateway.objects.post_object(request, form_claim)).await,
-        Op::DeleteObject => gateway.objects.delete_object(request).await,
+        Op::DeleteObject => boxed(|| gateway.objects.delete_object(request)).await,
         Op::DeleteObjects => boxed(|| gateway.objects.delete_objects(request)).await,
         Op::CopyObject => boxed(|| gateway.objects.clone().copy_object(request)).await,
         Op::RenameObject => boxed(|| gateway.objects.rename_object(request)).await,
