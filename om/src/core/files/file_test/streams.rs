@@ -1,6 +1,7 @@
 //! Tests of resumed writers and of write streams.
 
 use super::*;
+use crate::core::files::stream;
 use crate::tables::open::StreamRow;
 
 #[test]
@@ -76,7 +77,7 @@ fn write_stream_lasts_until_a_later_epoch_syncs() {
     let set = |epoch| set_by(client(0), epoch);
     let get = |test: &mut Test| {
         test.fixture.apply(0);
-        let found = super::stream::get(&test.fixture.store, &address, lease).unwrap();
+        let found = stream::get(&test.fixture.store, &address, lease).unwrap();
         found.stream.map(|stream| (stream.gateway, stream.block))
     };
     let sync = |epoch| {
@@ -125,8 +126,8 @@ fn only_the_gateway_of_a_write_stream_renews_the_lease_with_a_sync() {
         );
         let renewed_ms = |test: &mut Test| {
             test.fixture.apply(0);
-            let (file, _) = super::stream::processes(&test.fixture.store).unwrap().remove(0);
-            super::stream::renewed_ms(&test.fixture.store, file).unwrap()
+            let (file, _) = stream::processes(&test.fixture.store).unwrap().remove(0);
+            stream::renewed_ms(&test.fixture.store, file).unwrap()
         };
         let opened_ms = renewed_ms(&mut test);
         test.fixture.now_ms += 1000;
