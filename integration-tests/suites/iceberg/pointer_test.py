@@ -15,7 +15,7 @@ from harness.dev import User as Account
 from harness.logs import scratch_directory
 from suites.access_model import testbed as access
 from suites.access_model.model import Address, Request, User, Volume
-from suites.access_model.protocols import Refused
+from suites.access_model.protocols import Invalid, Refused
 from suites.directory.policies import allow, deny, ozone, path
 from suites.directory.testbed import secure_cluster, write_policies
 from suites.iceberg.rest import Rest, append
@@ -236,7 +236,10 @@ def test_the_rules_on_a_tables_files_protect_its_pointer(site, rule):
     warehouse = close(site, rule)
     closed, free = warehouse.pointers.values()
     assert [name for name, change in CHANGES.items() if not warehouse.is_protected(change, closed)] == []
-    refusals = {name: warehouse.attempt(change, free) for name, change in CHANGES.items()}
+    possible = dict(CHANGES)
+    with pytest.raises(Invalid, match="is a file, not a directory"):
+        warehouse.attempt(possible.pop("delete with a slash"), free)
+    refusals = {name: warehouse.attempt(change, free) for name, change in possible.items()}
     assert {name: refusal for name, refusal in refusals.items() if refusal} == {}
 
     for operation in ("delete", "rename"):
