@@ -67,6 +67,7 @@ impl RemoveArgs {
                     to_trash: !skip_trash,
                     has_client_trash: shell.has_trash,
                     if_closed_at: 0,
+                    if_revision: 0,
                 };
                 match shell.connection.client.delete_path(&shell.context(), request).await {
                     Ok(deleted) if !deleted.trash.is_empty() => return Ok(()),

@@ -242,6 +242,7 @@ impl Command {
                     to_trash: !skip_trash,
                     has_client_trash: cluster.properties.has_trash(),
                     if_closed_at: 0,
+                    if_revision: 0,
                 };
                 with_om(cluster, &address, async |connection| {
                     let deleted = connection.client.delete_path(&connection.context(), request).await?;

@@ -334,6 +334,43 @@ def test_a_move_keeps_what_is_written_meanwhile(site, alice, directory):
     assert read(alice, "busy-target", "grows/large") == DATA
 
 
+def test_a_move_keeps_permissions_that_are_changed_meanwhile(site, alice, directory):
+    source = site.create_bucket("chmod-source", TREE, "--inline=always")
+    target = site.create_bucket("chmod-target", TREE, "--inline=always", "--replication=ONE")
+    for name in ["file", "tree"]:
+        alice.s3.put_object(Bucket="chmod-source", Key=f"{name}/large", Body=DATA)
+        alice.put_inline("chmod-source", f"{name}/small", b"text")
+
+    command, log = ["fs", "-mv", f"{source}/*", target], directory / "move.log"
+    with held_move(site, alice, command, log, "chmod-source") as move:
+        alice.run("fs", "-chmod", "400", f"{source}/file/large")
+        alice.run("fs", "-chmod", "1700", f"{source}/tree")
+    assert move.returncode == 1
+    assert all(f"cannot move `{source}/{path}`" in log.read_text() for path in ["file/large", "tree"])
+    for name in ["file", "tree"]:
+        alice.run("fs", "-mv", f"{source}/{name}", f"{target}/{name}")
+    assert alice.run("fs", "-stat", "%a", f"{target}/file/large", f"{target}/tree").split() == ["400", "1700"]
+
+
+@pytest.mark.parametrize("size", [10, len(DATA)])
+def test_new_bytes_remove_the_md5s_that_clients_stored(site, alice, directory, size):
+    bucket, local = f"digests-{size}", directory / "more"
+    path = site.create_bucket(bucket, TREE)
+    local.write_bytes(b"more")
+    stored = {"md5chksum": "AAAA", "s3cmd-attrs": "gid:0/md5:0000/mode:33188", "mtime": "1"}
+    for key in ["append", "concat", "truncate", "source"]:
+        alice.s3.put_object(Bucket=bucket, Key=key, Body=DATA[:size], Metadata=stored)
+    alice.run("fs", "-chmod", "600", f"{path}/source")
+    assert alice.s3.head_object(Bucket=bucket, Key="source")["Metadata"] == stored
+
+    alice.run("fs", "-appendToFile", local, f"{path}/append")
+    alice.run("fs", "-concat", f"{path}/concat", f"{path}/source")
+    alice.run("fs", "-truncate", "5", f"{path}/truncate")
+    for key in ["append", "concat", "truncate"]:
+        found = alice.s3.head_object(Bucket=bucket, Key=key)["Metadata"]
+        assert found == {"s3cmd-attrs": "gid:0/mode:33188", "mtime": "1"}, key
+
+
 def test_an_interrupted_move_continues_into_the_same_directory(site, alice, directory):
     source = site.create_bucket("halted-source", TREE, "--inline=always")
     target = site.create_bucket("halted-target", TREE, "--inline=always", "--replication=ONE")

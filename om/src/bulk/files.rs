@@ -85,7 +85,7 @@ impl Commands<'_> {
         let written = path::find(&NamespaceView::uncached(store), bucket, path.as_bytes(), None)?;
         let row = written.ok_or_else(|| Error::internal("the written file does not exist"))?.row;
         let address = address.clone();
-        self.run(Command::DeletePath { address, path, recursive: false, to_trash: false, if_closed_at: 0 })?;
+        self.run(Command::DeletePath { address, path, recursive: false, to_trash: false, condition: None })?;
         Ok(row)
     }
 

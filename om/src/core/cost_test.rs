@@ -386,7 +386,7 @@ fn diff_costs_as_much_as_its_changes() {
             put_all(test, size, "d/", "");
             test.snapshot("s");
             let (address, path) = (test.address.clone(), name(b"d"));
-            test.run(Command::DeletePath { address, path, recursive: true, to_trash: false, if_closed_at: 0 });
+            test.run(Command::DeletePath { address, path, recursive: true, to_trash: false, condition: None });
             test.reclaim();
             read_diff(test, &admin(), "", 1);
         })],

@@ -353,8 +353,8 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         }
         Command::UpdateDirectory(update) => tree::update_directory(tx, &update),
         Command::Rename(rename) => tree::rename(tx, &rename),
-        Command::DeletePath { address, path, recursive, to_trash, if_closed_at } => {
-            tree::delete(tx, &address, &path, recursive, to_trash, if_closed_at)
+        Command::DeletePath { address, path, recursive, to_trash, condition } => {
+            tree::delete(tx, &address, &path, recursive, to_trash, condition)
         }
         Command::SetAttributes(set) => attributes::set(tx, set),
         Command::OpenFile(request) => file::open(tx, request),

@@ -12,7 +12,7 @@ use ozone_common::replication::Replication;
 use ozone_consensus::executor::Stamp;
 use ozone_consensus::overlay::{Overlay, View};
 use ozone_kvstore::mem::MemStore;
-use ozone_kvstore::{Batch, Store};
+use ozone_kvstore::{Batch, Read, Store};
 use ozone_proto::om::v1::{DiffEntry, DiffSnapshots, OmResponse, om_response::Op};
 use prost::Message;
 
@@ -22,6 +22,7 @@ use super::queries::read;
 use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::core::command::{Intent, NewObject};
 use crate::migrate;
+use crate::tables::key::{self, KeyRow, MetaRow, Metadata};
 use crate::tables::{LAYOUT, LAYOUT_FLOOR, TABLES};
 
 pub(crate) const SETTINGS: Settings = Settings {
@@ -32,6 +33,24 @@ pub(crate) const SETTINGS: Settings = Settings {
     lease_soft_limit_ms: 60_000,
     limits: &super::Limits::SMALL,
 };
+
+/// Asserts that `effects` change the metadata of no entry without giving it a later revision.
+fn check_revisions(view: &dyn Read, effects: &Batch) {
+    // A rotation of keys wraps the data key again, which no user sees.
+    let visible = |row: &KeyRow| Metadata {
+        meta: row.metadata.meta.clone().and_then(|meta| MetaRow { encryption: None, ..meta }.unless_empty()),
+        ..row.metadata.clone()
+    };
+    for op in &effects.ops {
+        if let ozone_kvstore::Op::Put { table, key: name, value } = op
+            && *table == key::TABLE
+            && let Some(old) = crate::tables::get::<KeyRow>(view, key::TABLE, name).unwrap()
+        {
+            let new: KeyRow = crate::tables::decode(key::TABLE, value.clone()).unwrap();
+            assert!(visible(&new) == visible(&old) || new.revision() > old.revision(), "{old:?} became {new:?}");
+        }
+    }
+}
 
 pub(super) type Outcome = Result<Op, ErrorCode>;
 
@@ -112,6 +131,7 @@ impl CoreFixture {
         if !effects.rows.is_empty() {
             self.previous_ms = stamp.now_ms;
         }
+        check_revisions(&view, &effects.rows);
         migrate::test_support::write_as(self.layout, &mut effects.rows);
         self.overlay.add(self.sequence, &effects.rows);
         self.unapplied.push((self.sequence, effects.rows));

@@ -195,7 +195,7 @@ async fn faults_are_found_and_repaired_while_the_cluster_changes() {
 
         let path = name("d/lost");
         let (address, recursive, to_trash) = (address("fixed"), false, false);
-        test.state().run(Command::DeletePath { address, path, recursive, to_trash, if_closed_at: 0 }).unwrap();
+        test.state().run(Command::DeletePath { address, path, recursive, to_trash, condition: None }).unwrap();
         test.assert_clean().await;
         let mut state = test.state();
         state.purge();

@@ -24,7 +24,7 @@ fn id((container, local): (u64, u32)) -> u64 {
 
 fn delete(bucket: &str, path: &str) -> Command {
     let (address, path) = (address(bucket), name(path));
-    Command::DeletePath { address, path, recursive: false, to_trash: false, if_closed_at: 0 }
+    Command::DeletePath { address, path, recursive: false, to_trash: false, condition: None }
 }
 
 /// Returns the name and the values of each wrong counter of a block.

@@ -432,7 +432,7 @@ impl State {
             8 | 9 => Command::Rename(Rename::unconditional(address, any, other.unwrap(), true)),
             10 => {
                 let recursive = self.rng.below(2) == 0;
-                Command::DeletePath { address, path: any, recursive, to_trash: false, if_closed_at: 0 }
+                Command::DeletePath { address, path: any, recursive, to_trash: false, condition: None }
             }
             11 => Command::CreateSnapshot { address, caller, name: snapshot },
             12 => Command::DeleteSnapshot { address, caller, name: snapshot },

@@ -333,6 +333,7 @@ pub(super) fn samples() -> Vec<Op> {
             to_trash: true,
             has_client_trash: true,
             if_closed_at: 0,
+            if_revision: 0,
         }),
         Op::SetAttributes(om::SetAttributes {
             bucket: address(),

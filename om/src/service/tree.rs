@@ -7,7 +7,7 @@ use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 use super::{Context, FileService, reply};
 use crate::core::NamespaceView;
 use crate::core::access::Allowed;
-use crate::core::command::{Command, Rename, UpdateDirectory};
+use crate::core::command::{Command, DeleteCondition, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
 use crate::log::Log;
 use crate::prepare::convert;
@@ -74,11 +74,16 @@ impl<L: Log> FileService<L> {
         let to_trash =
             request.to_trash && (request.has_client_trash || self.shared.config.trash_interval.as_millis() != 0);
         let recursive = request.recursive;
-        let if_closed_at = request.if_closed_at;
+        let condition = match (request.if_closed_at, request.if_revision) {
+            (0, 0) => None,
+            (generation, 0) => Some(DeleteCondition::ClosedAt(generation)),
+            (0, revision) => Some(DeleteCondition::Revision(revision)),
+            _ => return Err(Error::invalid("a delete cannot require both a generation and a revision")),
+        };
         if recursive {
             self.access.check_whole_tree(context).await?;
         }
-        Ok(Command::DeletePath { address, path, recursive, to_trash, if_closed_at })
+        Ok(Command::DeletePath { address, path, recursive, to_trash, condition })
     }
 
     pub(super) async fn set_attributes(

@@ -148,7 +148,14 @@ impl<'a, B: Backend> CallersBucket<'a, B> {
         let (bucket, path) = (Some(request.bucket_address()?), directory.to_owned().into());
         Ok((
             ctx,
-            om::DeletePath { bucket, path, recursive: to_trash, to_trash, has_client_trash: true, if_closed_at: 0 },
+            om::DeletePath {
+                bucket,
+                path,
+                recursive: to_trash,
+                to_trash,
+                has_client_trash: true,
+                ..Default::default()
+            },
         ))
     }
 

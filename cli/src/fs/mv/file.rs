@@ -1,6 +1,6 @@
 //! Moves one file to another bucket.
 //!
-//! ORDER: the source is deleted last, and only if it is the closed file that was copied. A copy is never deleted or
+//! ORDER: the source is deleted last, and only if it has not changed since it was copied. A copy is never deleted or
 //! replaced, even after a failure, because another mover may have deleted its source meanwhile.
 
 use anyhow::{Context, Result, ensure};
@@ -13,10 +13,8 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 
-use super::Move;
 use super::way::enforces_modes;
-
-const CHANGED: &str = "it was changed or opened during the move";
+use super::{CHANGED, Move};
 
 impl Move<'_> {
     /// Moves a file, or finishes the move of a file that an earlier command has copied.
@@ -49,13 +47,10 @@ impl Move<'_> {
             Err(error) => return Err(error.into()),
         };
         let finish = async {
+            let revision = self.unchanged_revision().await?;
             let keeps_native_acl = self.keep_attributes(copy, mode).await?;
             ensure!(keeps_native_acl || !is_foreign, "you may not set the native ACL of the destination");
-            // A change of metadata keeps the generation, so the delete would not notice it.
-            let now = from.info(shell).await?;
-            let is_same = (&now.meta, &now.attributes, &now.owner) == (&info.meta, &info.attributes, &info.owner);
-            ensure!(is_same, CHANGED);
-            anyhow::Ok(from.delete(shell, info.generation).await?)
+            anyhow::Ok(from.delete(shell, revision).await?)
         };
         finish.await.with_context(|| format!("its copy `{to}` remains"))
     }

@@ -8,7 +8,7 @@ mod way;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
@@ -71,10 +71,10 @@ impl Location {
         found.info.ok_or_else(|| Error::internal("the OM's response to GetStatus has no key info"))
     }
 
-    /// Deletes an empty directory, or a closed file that has the generation `if_closed_at`. The trash is bypassed.
-    async fn delete(&self, shell: &FsShell, if_closed_at: u64) -> Result<(), Error> {
+    /// Deletes an empty directory or a closed file, if it still has `revision`. The trash is bypassed.
+    async fn delete(&self, shell: &FsShell, revision: u64) -> Result<(), Error> {
         let (bucket, path) = (Some(self.bucket.clone()), self.path.clone());
-        let request = om::DeletePath { bucket, path, if_closed_at, ..om::DeletePath::default() };
+        let request = om::DeletePath { bucket, path, if_revision: revision, ..om::DeletePath::default() };
         shell.connection.client.delete_path(&shell.context(), request).await.map(drop)
     }
 }
@@ -102,4 +102,22 @@ struct Move<'a> {
     info: om::KeyInfo,
     /// See [`way::lost_bits`]. It is 0 below a directory that moves too.
     lost_bits: u32,
+}
+
+const CHANGED: &str = "it was changed or opened during the move";
+
+impl Move<'_> {
+    /// Returns the source's current revision, if it still has the data and attributes of `info`. A conversion, or the
+    /// move of a directory's entries, may have changed the revision alone.
+    ///
+    /// ORDER: call this before reading the native ACL, which `info` lacks, so that the revision covers that too.
+    async fn unchanged_revision(&self) -> Result<u64> {
+        let (old, new) = (&self.info, self.from.info(self.shell).await?);
+        let has_same_time = old.is_directory || new.modified_ms == old.modified_ms;
+        let is_same = (new.inode, new.generation, &new.owner) == (old.inode, old.generation, &old.owner)
+            && (&new.meta, &new.attributes) == (&old.meta, &old.attributes);
+        ensure!(is_same && has_same_time, CHANGED);
+        ensure!(new.revision != 0, "the OM is too old for a move between buckets; finish the upgrade");
+        Ok(new.revision)
+    }
 }

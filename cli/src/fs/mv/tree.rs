@@ -209,6 +209,7 @@ impl Mover<'_> {
     /// Gives the new directory its attributes, and deletes the old one if it is empty. Returns whether it was.
     async fn finish(&self, directory: &Directory<'_>) -> Result<bool> {
         let entry @ Move { shell, from, to, .. } = &directory.entry;
+        let revision = entry.unchanged_revision().await?;
         if !entry.has_flat_target() {
             entry.keep_attributes(to.info(shell).await?, directory.mode).await?;
         } else if !directory.has_entries.get() && !directory.has_failure.get() {
@@ -217,9 +218,7 @@ impl Mover<'_> {
         if directory.has_failure.get() {
             return Ok(false);
         }
-        ensure!(from.info(shell).await?.inode == entry.info.inode, "it was replaced during the move");
-        // The final slash spares a file that takes the directory's place now.
-        if let Err(error) = from.join(b"").delete(shell, 0).await {
+        if let Err(error) = from.join(b"").delete(shell, revision).await {
             if error.code == ErrorCode::DirectoryNotEmpty {
                 let report = async |added: FileStatus| {
                     let reason = anyhow::anyhow!("it was created during the move; run the command again");

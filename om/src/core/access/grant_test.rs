@@ -225,7 +225,7 @@ fn trash_is_private_and_needs_permission_to_delete() {
         path: name(path.as_bytes()),
         recursive: true,
         to_trash: true,
-        if_closed_at: 0,
+        condition: None,
     };
     test.run(&user("alice"), "delete private/f", to_trash("private/f")).unwrap();
     assert_eq!(ownership(&mut test, ".Trash"), (OWNER.into(), Some(0o1777)));

@@ -480,7 +480,7 @@ impl Test {
                 return None;
             }
             29 | 30 => Command::Rename(Rename::unconditional(address, from, to, true)),
-            31 | 32 => Command::DeletePath { address, path: from, recursive: true, to_trash: false, if_closed_at: 0 },
+            31 | 32 => Command::DeletePath { address, path: from, recursive: true, to_trash: false, condition: None },
             33 => Command::CreateSnapshot { address, caller, name: snapshot },
             34 => Command::DeleteSnapshot { address, caller, name: snapshot },
             35 => Command::ReclaimDirectory { limit: 2 },
@@ -620,7 +620,7 @@ fn a_pin_keeps_the_block_of_a_write_stream() {
         test.model.spare.clear();
         let of_a_later_grant = test.write(Replication::THREE, 1);
         test.run(sync(synced_blocks + 1, of_a_later_grant)).unwrap();
-        test.run(Command::DeletePath { address, path, recursive: false, to_trash: false, if_closed_at: 0 }).unwrap();
+        test.run(Command::DeletePath { address, path, recursive: false, to_trash: false, condition: None }).unwrap();
         test.fixture.apply(0);
         let held = rows::<PinnedRow>(&test.fixture.store, pinned::TABLE).into_iter().flat_map(|row| row.ranges);
         assert_eq!(blocks_of(held), in_backup);

@@ -111,7 +111,7 @@ fn an_admins_quota_survives_a_move_a_new_owner_and_a_delete() {
     let give_bucket = BucketChange { owner: Some("ann".into()), ..BucketChange::default() };
     let give_volume = VolumeChange { owner: Some(TENANT_ADMIN.into()), ..VolumeChange::default() };
     let remove =
-        Command::DeletePath { address: files(), path: name(b"d"), recursive: true, to_trash: false, if_closed_at: 0 };
+        Command::DeletePath { address: files(), path: name(b"d"), recursive: true, to_trash: false, condition: None };
     let end_tenant = VolumeChange { tenant: Some(false), ..VolumeChange::default() };
     let (tina, new_secret) = ("tina".to_owned(), "s".into());
     let own_quota = CreateBucket { quota: Quota { bytes: 5, names: 5 }, ..bucket(files(), "ann", Layout::ObjectStore) };

@@ -42,6 +42,7 @@ pub use super::identity::declared_key::DeclaredKey;
 pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
 pub use super::identity::user_state::UserChange;
+pub use super::keys::condition::DeleteCondition;
 pub use super::lifecycle::scan::ScanStep;
 pub use super::ranger::RangerCommand;
 pub use super::restore::RestoreCommand;
@@ -419,8 +420,8 @@ pub enum Command {
         recursive: bool,
         /// Whether to move the entry to the caller's trash instead. Ignored unless the bucket is an FSO bucket.
         to_trash: bool,
-        /// If not 0, the path must be a closed file of this generation.
-        if_closed_at: u64,
+        /// The state that the entry must have.
+        condition: Option<DeleteCondition>,
     },
     /// Updates the filesystem attributes of a key or directory.
     SetAttributes(SetAttributes),

@@ -188,7 +188,7 @@ fn only_a_request_for_the_directory_itself_ends_its_settings() {
                         path,
                         recursive: true,
                         to_trash,
-                        if_closed_at: 0,
+                        condition: None,
                     });
                     chosen.retain(|path, _| !is_within(path, directory));
                 }

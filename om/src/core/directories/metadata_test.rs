@@ -44,7 +44,7 @@ fn write(path: &str) -> Command {
 
 fn remove(path: &str) -> Command {
     let path = name(path.as_bytes());
-    Command::DeletePath { address: test_address(), path, recursive: true, to_trash: false, if_closed_at: 0 }
+    Command::DeletePath { address: test_address(), path, recursive: true, to_trash: false, condition: None }
 }
 
 fn rename(from: &str, to: &str) -> Command {
@@ -82,6 +82,37 @@ fn status(fixture: &CoreFixture, path: &str) -> om::KeyInfo {
 
 fn list(fixture: &CoreFixture, path: &str, after: &[u8], limit: u32) -> om::KeyList {
     stat::list(&fixture.view(), &test_address(), key(path).as_ref(), after, limit).unwrap()
+}
+
+#[test]
+fn a_delete_by_revision_notices_each_change_of_an_entry() {
+    let changes: [fn(&str) -> Command; 4] = [
+        |path| Command::SetAttributes(SetAttributes { mode: Some(0o600), ..no_change(path) }),
+        |path| Command::SetAttributes(SetAttributes { group: Some("staff".into()), ..no_change(path) }),
+        |path| Command::SetAttributes(SetAttributes { modified_ms: Some(5), ..no_change(path) }),
+        |path| Command::ChangeAcl {
+            object: AclTarget::Key(test_address(), name(path.as_bytes()), None),
+            change: crate::prepare::access::acl_change(om::AclMode::Add.into(), &["user:bob:r".into()]).unwrap(),
+        },
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        let fixture = &mut new_fixture(1);
+        run(fixture, write("d/f")).unwrap();
+        for path in ["d/f", "d"] {
+            let delete = |revision| Command::DeletePath {
+                address: test_address(),
+                path: name(path.as_bytes()),
+                recursive: false,
+                to_trash: false,
+                condition: Some(DeleteCondition::Revision(revision)),
+            };
+            let before = status(fixture, path).revision;
+            run(fixture, change(path)).unwrap();
+            assert_eq!(run(fixture, delete(before)), Err(ErrorCode::KeyChanged), "change {index} of `{path}`");
+            let after = status(fixture, path).revision;
+            run(fixture, delete(after)).unwrap();
+        }
+    }
 }
 
 fn bare_name(info: &om::KeyInfo) -> String {

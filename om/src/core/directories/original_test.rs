@@ -93,7 +93,7 @@ impl Lake {
             4 | 5 => {
                 let path = name(self.pick(&[&path[..], &path, &path, "user/bob"]).as_bytes());
                 let address = self.address.clone();
-                let delete = Command::DeletePath { address, path, recursive: true, to_trash: true, if_closed_at: 0 };
+                let delete = Command::DeletePath { address, path, recursive: true, to_trash: true, condition: None };
                 // The path need not exist.
                 let _outcome = self.fixture.run(delete);
             }

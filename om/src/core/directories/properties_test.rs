@@ -63,7 +63,7 @@ fn remove(path: &str, to_trash: bool) -> Command {
         path: name(path.as_bytes()),
         recursive: true,
         to_trash,
-        if_closed_at: 0,
+        condition: None,
     }
 }
 

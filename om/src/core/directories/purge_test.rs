@@ -42,7 +42,7 @@ impl Warehouse {
 
     fn delete(&mut self, table: &str, is_purge: bool) {
         let path = name(table.as_bytes());
-        let delete = Command::DeletePath { address: at(), path, recursive: true, to_trash: true, if_closed_at: 0 };
+        let delete = Command::DeletePath { address: at(), path, recursive: true, to_trash: true, condition: None };
         self.run(delete, is_purge).unwrap();
     }
 

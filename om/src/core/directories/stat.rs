@@ -133,7 +133,11 @@ pub(crate) fn status(
         let (_, child_count) = times::time_and_child_count(view, BucketId(bucket.id), &row_name, &row, as_of)?;
         return Ok(om::KeyInfo { is_directory: true, child_count, storage, ..key_info(name, &top, &bucket, true) });
     }
-    let mut info = om::KeyInfo { storage, ..describe(view, &bucket, name, (&row_name, &row), as_of, true)? };
+    let mut info = om::KeyInfo {
+        storage,
+        revision: row.revision(),
+        ..describe(view, &bucket, name, (&row_name, &row), as_of, true)?
+    };
     if bucket.posix_permissions && !bucket.is_shared() && !row.has_mode() {
         describe_private(&bucket, &row, &mut info);
     }

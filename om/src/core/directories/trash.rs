@@ -297,7 +297,7 @@ fn plan_bucket(
                     path,
                     recursive: true,
                     to_trash: false,
-                    if_closed_at: 0,
+                    condition: None,
                 };
                 // Only the oldest goes, because that may free enough.
                 (std::mem::take(&mut needs_space) || is_old).then_some(delete)
@@ -370,7 +370,7 @@ mod tests {
             path: name(path.as_bytes()),
             recursive,
             to_trash: true,
-            if_closed_at: 0,
+            condition: None,
         };
         let put = |path: &str| Command::CommitKey(put(bucket_address.clone(), path.as_bytes(), "o", path.to_owned()));
         let files = |fixture: &mut CoreFixture| -> Vec<String> {
@@ -436,7 +436,7 @@ mod tests {
             fixture.run(Command::CommitKey(put(address.clone(), b"a", "o", "a".to_owned()))).unwrap();
             let (address, path) = (address.clone(), name(b"a"));
             fixture
-                .run(Command::DeletePath { address, path, recursive: false, to_trash: true, if_closed_at: 0 })
+                .run(Command::DeletePath { address, path, recursive: false, to_trash: true, condition: None })
                 .unwrap();
         }
         fixture.apply(0);

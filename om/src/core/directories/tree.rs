@@ -20,7 +20,7 @@ use crate::core::buckets::admin_quota::QuotaRights;
 use crate::core::buckets::link;
 use crate::core::buckets::quota::is_nearly_full;
 use crate::core::command::{Address, NewAttributes, Rename};
-use crate::core::keys::condition::key_not_found;
+use crate::core::keys::condition::{DeleteCondition, key_not_found};
 use crate::core::snapshots::history::{AsOf, Removal, row_at};
 use crate::core::snapshots::snapshot::{check_name, check_writable};
 use crate::core::statistics::count::Sign;
@@ -310,7 +310,7 @@ pub(crate) fn delete(
     path: &KeyName,
     recursive: bool,
     to_trash: bool,
-    if_closed_at: u64,
+    condition: Option<DeleteCondition>,
 ) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     if recursive {
@@ -321,9 +321,7 @@ pub(crate) fn delete(
         check_writable(&bucket, path.as_bytes())?;
         return Err(key_not_found(path).into());
     };
-    if if_closed_at != 0
-        && (entry.row.client_generation() != if_closed_at || entry.row.is_open() || entry.row.is_subdirectory())
-    {
+    if condition.is_some_and(|condition| !condition.holds(&entry.row)) {
         return Err(
             Error::new(ErrorCode::KeyChanged, format!("`{path}` was not deleted: it was modified or opened")).into()
         );

@@ -473,7 +473,7 @@ impl Test {
                 };
                 if self.expect(
                     "delete path",
-                    Command::DeletePath { address, path: name(&path), recursive, to_trash: false, if_closed_at: 0 },
+                    Command::DeletePath { address, path: name(&path), recursive, to_trash: false, condition: None },
                     expected,
                 ) {
                     self.model.remove_all(&path);
@@ -682,7 +682,7 @@ fn random_tree_operations_match_model() {
                     path,
                     recursive: true,
                     to_trash: false,
-                    if_closed_at: 0,
+                    condition: None,
                 },
                 None,
             );

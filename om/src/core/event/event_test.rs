@@ -99,7 +99,7 @@ impl Test {
 
     fn delete_path(&self, path: &str, to_trash: bool) -> Command {
         let (address, path) = (self.address.clone(), name(path.as_bytes()));
-        Command::DeletePath { address, path, recursive: true, to_trash, if_closed_at: 0 }
+        Command::DeletePath { address, path, recursive: true, to_trash, condition: None }
     }
 
     /// Opens a file, checks the events and returns the lease.
@@ -233,7 +233,7 @@ fn path_operations_in_an_object_store_bucket_are_reported() {
     let caller = Caller { admin: true, ..Caller::default() };
     test.check(Command::UpdateBucket { address: test.address.clone(), caller, change }, &[]);
     let (address, path) = (test.address.clone(), name(b"k"));
-    let delete = Command::DeletePath { address, path, recursive: false, to_trash: false, if_closed_at: 0 };
+    let delete = Command::DeletePath { address, path, recursive: false, to_trash: false, condition: None };
     test.check(delete, &["DeleteMarker k"]);
 }
 

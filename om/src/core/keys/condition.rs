@@ -11,6 +11,25 @@ pub(crate) fn key_not_found(key: &KeyName) -> Error {
     Error::new(ErrorCode::KeyNotFound, format!("key `{key}` does not exist"))
 }
 
+/// The state that a delete requires of its entry, which must not be an open file either.
+#[derive(Clone, Copy, Debug)]
+pub enum DeleteCondition {
+    /// It is a file whose data has this generation.
+    ClosedAt(u64),
+    /// It has this revision, and so the same data and metadata.
+    Revision(u64),
+}
+
+impl DeleteCondition {
+    pub(crate) fn holds(self, row: &KeyRow) -> bool {
+        !row.is_open()
+            && match self {
+                Self::ClosedAt(generation) => row.client_generation() == generation && !row.is_subdirectory(),
+                Self::Revision(revision) => row.revision() == revision,
+            }
+    }
+}
+
 impl Conditions {
     /// Checks the preconditions against the key's row, which is `None` if the key does not exist.
     ///

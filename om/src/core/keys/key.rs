@@ -78,6 +78,9 @@ impl Tx<'_> {
 
         row.content.append((slices, length), has_fallback, checksum, self.stamp.sequence);
         encryption::set_segments(&mut row.metadata.meta, segments);
+        if row.object_length() != old_row.object_length() {
+            row.forget_client_digests();
+        }
         self.spill_slices(bucket, &mut row)?;
         self.put_row(bucket, &location.name, &row)?;
         self.count_entry(bucket, location, old_row, Sign::Subtract)?;

@@ -88,7 +88,7 @@ impl Test {
             6 => {
                 let path = name(self.random_directory().as_bytes());
                 let to_trash = self.fixture.one_in(2);
-                Command::DeletePath { address, path, recursive: true, to_trash, if_closed_at: 0 }
+                Command::DeletePath { address, path, recursive: true, to_trash, condition: None }
             }
             7 => Command::ReclaimDirectory { limit: 2 },
             8 => directory(address, self.random_directory().as_bytes()),

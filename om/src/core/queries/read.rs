@@ -367,6 +367,7 @@ pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool
         has_default_retention: false,
         present_tags: None,
         withheld: Vec::new(),
+        revision: 0,
         storage: PathPolicies::default().describe(row),
         owner: owner.clone(),
         is_directory: row.is_subdirectory(),

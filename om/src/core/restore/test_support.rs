@@ -292,7 +292,7 @@ impl Bucket {
             ["del", path] => crate::core::test_support::delete(address, &encode(path)),
             [verb @ ("rm" | "trash"), path] => {
                 let (recursive, to_trash) = (self.row().layout() == Layout::FileSystemOptimized, verb == "trash");
-                Command::DeletePath { address, path: key(path), recursive, to_trash, if_closed_at: 0 }
+                Command::DeletePath { address, path: key(path), recursive, to_trash, condition: None }
             }
             ["erase", path] => {
                 let version = Some(VersionId::of(&self.find(path).ok_or(ErrorCode::KeyNotFound)?));

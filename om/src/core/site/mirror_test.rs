@@ -28,7 +28,7 @@ fn rename(from: &[u8], to: &[u8]) -> Command {
 }
 
 fn remove(path: &[u8]) -> Command {
-    Command::DeletePath { address: data(), path: name(path), recursive: true, to_trash: false, if_closed_at: 0 }
+    Command::DeletePath { address: data(), path: name(path), recursive: true, to_trash: false, condition: None }
 }
 
 impl TestSite {
@@ -83,7 +83,7 @@ impl TestSite {
                 8 => delete(data(), &old),
                 9 | 10 => {
                     let (address, path) = (data(), name(&old));
-                    Command::DeletePath { address, path, recursive: true, to_trash: true, if_closed_at: 0 }
+                    Command::DeletePath { address, path, recursive: true, to_trash: true, condition: None }
                 }
                 _ => rename(&old, &new),
             };

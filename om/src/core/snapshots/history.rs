@@ -277,9 +277,9 @@ impl Tx<'_> {
     pub fn supersede(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
         let in_snapshot = self.last_snapshot(bucket)? >= row.since();
         let mut new = row.clone();
+        new.identity.since = self.stamp.sequence;
         if in_snapshot {
             self.preserve_row(bucket, name, row, Fate::Superseded, 0, false)?;
-            new.identity.since = self.stamp.sequence;
             new.content.snapshot_slice_bound = row.content.slices.len() as u32 + 1;
         } else {
             self.remove_directory_location(bucket, row, 0, false)?;

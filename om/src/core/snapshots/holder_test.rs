@@ -36,7 +36,7 @@ fn command(step: &str) -> Command {
         ["put", path, text] => Command::CommitKey(put(address, path.as_bytes(), "alice", text.to_owned())),
         ["mv", from, to] => Command::Rename(Rename::unconditional(address, key(from), key(to), true)),
         ["rm", path] => {
-            Command::DeletePath { address, path: key(path), recursive: true, to_trash: false, if_closed_at: 0 }
+            Command::DeletePath { address, path: key(path), recursive: true, to_trash: false, condition: None }
         }
         ["snap", name] => Command::CreateSnapshot { address, caller, name: name.into() },
         ["drop", name] => Command::DeleteSnapshot { address, caller, name: name.into() },

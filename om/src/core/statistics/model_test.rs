@@ -155,7 +155,7 @@ fn random_change(fixture: &CoreFixture) -> Command {
         34..38 => rename(folder(), folder()),
         38 => {
             let (path, to_trash) = (name(folder().as_bytes()), fixture.one_in(3));
-            Command::DeletePath { address: at("tree"), path, recursive: true, to_trash, if_closed_at: 0 }
+            Command::DeletePath { address: at("tree"), path, recursive: true, to_trash, condition: None }
         }
         _ => Command::ReclaimDirectory { limit: 3 },
     }

@@ -204,7 +204,7 @@ impl Run {
                     path: name(b"e"),
                     recursive: true,
                     to_trash: false,
-                    if_closed_at: 0,
+                    condition: None,
                 };
                 self.attempt("delete a directory", delete);
             }

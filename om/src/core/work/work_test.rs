@@ -144,7 +144,7 @@ fn rows_follow_renames_and_end_with_their_key_or_bucket() {
     test.bucket.delete("moved", "");
     assert_eq!(test.bucket.count(work::TABLE), 1);
     let (address, path) = (test.address(), name(b"e"));
-    test.bucket.run(Command::DeletePath { address, path, recursive: true, to_trash: false, if_closed_at: 0 });
+    test.bucket.run(Command::DeletePath { address, path, recursive: true, to_trash: false, condition: None });
     test.bucket.run(Command::DeleteBucket { address: test.address() });
     test.bucket.reclaim();
     assert_eq!([work::TABLE, work::QUEUE, work::STATES].map(|table| test.bucket.count(table)), [0; 3]);

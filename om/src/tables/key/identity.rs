@@ -9,8 +9,8 @@ use crate::tables::version::AssignedId;
 pub struct Identity {
     /// Sequence number of the command that created the key's data.
     pub generation: u64,
-    /// Sequence number of the command that renamed the key or changed its metadata while a snapshot showed the previous
-    /// row; 0 = same as `generation`.
+    /// Sequence number of the last command that renamed the key or changed its metadata; 0 = same as `generation`.
+    /// Releases up to 0.3.0 record a change of metadata only if a snapshot showed the previous row.
     pub since: u64,
     /// The directory's id if this row is a directory; 0 = a regular key.
     pub directory: u64,

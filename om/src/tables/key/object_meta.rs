@@ -56,6 +56,16 @@ impl MetaRow {
         (self != Self::default()).then_some(self)
     }
 
+    /// Returns the metadata without the MD5s that rclone and s3cmd store in it, for an object whose bytes change. With
+    /// a stale one, they would take a download for corrupt, or a changed object for current.
+    pub fn without_client_digests(mut self) -> Option<Self> {
+        self.user.retain(|pair| pair.name != "md5chksum");
+        for pair in self.user.iter_mut().filter(|pair| pair.name == "s3cmd-attrs") {
+            pair.value = pair.value.split('/').filter(|it| !it.starts_with("md5:")).collect::<Vec<_>>().join("/");
+        }
+        self.unless_empty()
+    }
+
     /// Returns the object's storage class, unless it is `STANDARD`.
     pub fn storage_class(&self) -> Option<&str> {
         self.headers.iter().find(|header| header.name == STORAGE_CLASS_HEADER).map(|header| &*header.value)

@@ -99,6 +99,11 @@ impl KeyRow {
         self.identity.generation.max(self.content.appended)
     }
 
+    /// Returns the sequence number of the last command that changed the entry's data, name or metadata.
+    pub fn revision(&self) -> u64 {
+        self.since().max(self.client_generation())
+    }
+
     /// Returns the generation with which the key's data was first written. A restore keeps it.
     pub fn etag_generation(&self) -> u64 {
         if self.content.restored_from == 0 { self.client_generation() } else { self.content.restored_from }

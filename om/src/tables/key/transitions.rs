@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{ChecksumRow, Content, Identity, KeyRow, Metadata, Origin, Slice, compact};
+use super::{ChecksumRow, Content, Identity, KeyRow, MetaRow, Metadata, Origin, Slice, compact};
 
 /// The new blocks of a rewrite.
 pub struct Placement {
@@ -142,7 +142,16 @@ impl KeyRow {
         if let Some(target) = self.target() {
             row.set_target(target);
         }
+        // The metadata of a new file describes its first data.
+        if self.content.length != 0 || self.identity.generation < self.identity.lease {
+            row.forget_client_digests();
+        }
         row
+    }
+
+    /// Removes the digests that clients have stored in the user metadata, because the bytes change.
+    pub fn forget_client_digests(&mut self) {
+        self.metadata.meta = self.metadata.meta.take().and_then(MetaRow::without_client_digests);
     }
 
     /// Returns the content of a restored row that shares this row's bytes, through `slices` and the parts of `upload`.

@@ -105,7 +105,7 @@ impl Test {
             path: without_slash(path),
             recursive: true,
             to_trash: false,
-            if_closed_at: 0,
+            condition: None,
         };
         self.try_run(delete).inspect_err(|code| assert_eq!(*code, ErrorCode::KeyNotFound)).ok()?;
         self.buckets[bucket].versions.retain(|key, _| !is_in(key, path));

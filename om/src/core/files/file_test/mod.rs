@@ -319,7 +319,7 @@ impl Test {
         if self.has_directories && self.fixture.one_in(3) {
             let directory = path.split('/').next().unwrap_or_default().to_owned();
             let path = name(directory.as_bytes());
-            let delete = Command::DeletePath { address, path, recursive: true, to_trash: false, if_closed_at: 0 };
+            let delete = Command::DeletePath { address, path, recursive: true, to_trash: false, condition: None };
             if self.fixture.run(delete).is_ok() {
                 let is_descendant = |path: &String| path.split('/').next() == Some(&*directory);
                 let deleted: Vec<String> =
@@ -557,12 +557,12 @@ fn conditional_delete_rejects_opened_appended_or_replaced_file() {
     for seed in [0, 1] {
         let mut test = Test::new(seed);
         let (address, changed) = (test.address.clone(), Some(ErrorCode::KeyChanged));
-        let delete = |if_closed_at| Command::DeletePath {
+        let delete = |generation| Command::DeletePath {
             address: address.clone(),
             path: name(b"a"),
             recursive: false,
             to_trash: false,
-            if_closed_at,
+            condition: Some(DeleteCondition::ClosedAt(generation)),
         };
         let lease = open_a(&mut test, OpenMode::Create);
         let first = close_a(&mut test, lease, 0);
@@ -583,7 +583,7 @@ fn a_final_slash_deletes_no_file() {
     let mut test = MeteredBucket::new(Layout::FileSystemOptimized);
     test.put("a");
     let address = test.address.clone();
-    let delete = Command::DeletePath { address, path: name(b"a/"), recursive: true, to_trash: false, if_closed_at: 0 };
+    let delete = Command::DeletePath { address, path: name(b"a/"), recursive: true, to_trash: false, condition: None };
     assert_eq!(test.fixture.run(delete).unwrap_err(), ErrorCode::NotADirectory);
 }
 
