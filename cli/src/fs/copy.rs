@@ -102,8 +102,11 @@ impl CopyArgs {
                 }
                 if let Some(old) = source.info().meta.as_ref().and_then(|meta| meta.encryption.as_ref()) {
                     let bucket = shell.fs.bucket(&shell.context(), bucket).await?;
-                    let new = shell.connection.client.new_encryption(&shell.context(), &bucket).await?;
-                    lost_encryption(old, new.as_ref()).into_iter().for_each(|loss| warnings.add(&path, loss));
+                    // Only a KMS key can be lost in an encrypted bucket, and only the OM knows the bucket's.
+                    if !bucket.is_encrypted || !old.key.is_empty() {
+                        let new = shell.connection.client.new_encryption(&shell.context(), &bucket).await?;
+                        lost_encryption(old, new.as_ref()).into_iter().for_each(|loss| warnings.add(&path, loss));
+                    }
                 }
             }
         }

@@ -182,3 +182,31 @@ def test_delete() -> None:
         os.sync()
         ratio = median(rate(own, "delete", number) / rate(baseline, "delete", number) for number in rounds)
     print(f"\nRESULT DELETE: O3 / baseline = {ratio:.2f}")
+
+
+@pytest.mark.parametrize("size", [1 << 16, LARGE])
+def test_commands(large_file: Path, size: int) -> None:
+    """Compares the commands that share blocks with `fs -touchz`, which starts the program and commits one change."""
+    os.truncate(large_file, size)
+    with o3() as store:
+
+        def ozone(command: str) -> None:
+            run([program(), *command.split()], store.variables)
+
+        for name in ["from", "to"]:
+            ozone(f"sh bucket create /s3v/{name} --layout=FILE_SYSTEM_OPTIMIZED")
+        commands = {
+            "fs -touchz": "fs -touchz /s3v/from/empty{}",
+            "fs -put": f"fs -put {large_file} /s3v/from/put{{}}",
+            "sh key cp": "sh key cp /s3v/from/put{0} /s3v/to/key{0}",
+            "fs -cp": "fs -cp /s3v/from/put{0} /s3v/to/cp{0}",
+            "fs -mv": "fs -mv /s3v/to/cp{0} /s3v/from/mv{0}",
+            "fs -concat": "fs -concat /s3v/from/put{0} /s3v/from/mv{0}",
+        }
+        durations = {}
+        for name, command in commands.items():
+            numbers = iter(range(3))
+            durations[name] = seconds(lambda: ozone(command.format(next(numbers))), 3)  # noqa: B023
+    floor = durations["fs -touchz"]
+    figures = ", ".join(f"{name} {it * 1000:.0f} ms ({it / floor:.2f})" for name, it in durations.items())
+    print(f"\nRESULT commands on {size} bytes, and their ratio to the first: {figures}")
