@@ -50,6 +50,8 @@ pub(crate) fn document() -> Value {
         let content = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/ErrorBody" } } });
         document["components"]["responses"][name] = json!({ "description": description, "content": content });
     }
+    // The HTTP server sends this one, which therefore has no body.
+    document["components"]["responses"]["HeadTooLarge"] = json!({ "description": "The URL and headers are too long." });
     let paths = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
     for operation in paths.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut()) {
         complete(operation);
@@ -65,7 +67,7 @@ fn complete(operation: &mut Value) {
         let description = format!("{}\n\nFor admins only.", operation["description"].as_str().unwrap_or_default());
         operation["description"] = description.trim_start().into();
     }
-    for (status, name, _) in ERRORS {
+    for (status, name) in ERRORS.map(|(status, name, _)| (status, name)).into_iter().chain([("431", "HeadTooLarge")]) {
         operation["responses"][status] = json!({ "$ref": format!("#/components/responses/{name}") });
     }
 }
