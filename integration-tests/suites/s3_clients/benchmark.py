@@ -193,20 +193,21 @@ def test_commands(large_file: Path, size: int) -> None:
         def ozone(command: str) -> None:
             run([program(), *command.split()], store.variables)
 
-        for name in ["from", "to"]:
+        def duration(command: str) -> float:
+            numbers = iter(range(RUNS))
+            return seconds(lambda: ozone(command.format(next(numbers))), RUNS)
+
+        for name in ["from", "into"]:
             ozone(f"sh bucket create /s3v/{name} --layout=FILE_SYSTEM_OPTIMIZED")
         commands = {
             "fs -touchz": "fs -touchz /s3v/from/empty{}",
             "fs -put": f"fs -put {large_file} /s3v/from/put{{}}",
-            "sh key cp": "sh key cp /s3v/from/put{0} /s3v/to/key{0}",
-            "fs -cp": "fs -cp /s3v/from/put{0} /s3v/to/cp{0}",
-            "fs -mv": "fs -mv /s3v/to/cp{0} /s3v/from/mv{0}",
+            "sh key cp": "sh key cp /s3v/from/put{0} /s3v/into/key{0}",
+            "fs -cp": "fs -cp /s3v/from/put{0} /s3v/into/cp{0}",
+            "fs -mv": "fs -mv /s3v/into/cp{0} /s3v/from/mv{0}",
             "fs -concat": "fs -concat /s3v/from/put{0} /s3v/from/mv{0}",
         }
-        durations = {}
-        for name, command in commands.items():
-            numbers = iter(range(3))
-            durations[name] = seconds(lambda: ozone(command.format(next(numbers))), 3)  # noqa: B023
+        durations = {name: duration(command) for name, command in commands.items()}
     floor = durations["fs -touchz"]
     figures = ", ".join(f"{name} {it * 1000:.0f} ms ({it / floor:.2f})" for name, it in durations.items())
     print(f"\nRESULT commands on {size} bytes, and their ratio to the first: {figures}")
